@@ -52,6 +52,7 @@ async def main(node: Node) -> None:
     await node.start(Clerk(), name="clerk")
     await node.start(Sleeper(), name="sleeper")
     CacheGroup(node, "lengths", load)
+    node.ring.set_ready(True)  # this function never returns; the tests wait for the service below
     await node.services.register("clerk", "clerking", requirements=["paper"])
     print("app runs", flush=True)
     await asyncio.get_running_loop().create_future()
