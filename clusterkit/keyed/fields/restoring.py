@@ -30,6 +30,7 @@ from clusterkit.keyed.fields.saved_values import FieldPacker, forms_of, is_same,
 from clusterkit.keyed.fields.tuple_order import ORDER, MovedFieldsError, TupleOrder
 from clusterkit.keyed.fields.unknown_fields import UnknownFields
 from clusterkit.values.checksums import checksum, definitions_checksum, is_moved, named_types, text_of_hint
+from clusterkit.values.codecs.containers import allowing_losses
 from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.payload_checks import misfit
 from clusterkit.values.stored import check_fit
@@ -239,7 +240,7 @@ class StateRestorer:
         except (Mismatch, UnsupportedPayload):
             if not may_convert:
                 raise
-            tree = parse(FieldPacker().pack(codec.from_plain(value)))
+            tree = parse(allowing_losses(lambda: FieldPacker().pack(codec.from_plain(value))))
             value = FieldLoader(unknown, checks_all=True).load(tree, codec, is_strict=True)
         if _DEFINITIONS + name in self._types:
             self._keep_unfit(name, tree, unknown, "")
