@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from clusterkit import current_job, job
+from clusterkit import JobFailed, current_job, job
 from clusterkit.system.logs import PROCESS_WARNINGS
 from tests.simulation.jobs.test_job_steps import outcome, working
 
@@ -64,11 +64,10 @@ def as_a_dict() -> dict[str, int]:
     return defaultdict(int)
 
 
-@pytest.mark.parametrize(("function", "effect"), [(unannotated, "raises KeyError"), (with_a_lambda, "gets int()")])
-async def test_a_defaultdict_that_loses_its_factory_is_reported(function, effect, caplog):
-    [warning] = await warnings_of(lambda run: run.step("group", function), caplog)
-    assert "'group'" in warning
-    assert effect in warning
+@pytest.mark.parametrize("function", [unannotated, with_a_lambda])
+async def test_a_defaultdict_that_would_lose_its_factory_fails_the_job(function, caplog):
+    with pytest.raises(JobFailed, match=r"'group' .* without its factory"):
+        await warnings_of(lambda run: run.step("group", function), caplog)
 
 
 @pytest.mark.parametrize("function", [with_a_class, nested, as_a_dict])

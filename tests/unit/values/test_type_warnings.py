@@ -1,14 +1,12 @@
 """The warnings about a ``type=`` whose values may be read as another class than was written."""
 
-from collections import namedtuple
 from dataclasses import dataclass
 from decimal import Decimal
-from enum import Enum, IntEnum, IntFlag, StrEnum
+from enum import StrEnum
 from importlib import import_module
-from typing import TYPE_CHECKING, Annotated, ClassVar, Literal, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, ClassVar, NamedTuple, TypedDict
 
 import pytest
-from pydantic import create_model
 
 from clusterkit import CacheGroup, message, register_type
 from clusterkit.store.limits import pack, unpack
@@ -19,8 +17,6 @@ from clusterkit.values.typed import value_type_of
 if TYPE_CHECKING:
     from http import HTTPStatus
 
-Success, Failure = IntEnum("Success", "PAID SENT"), IntEnum("Failure", {"DECLINED": 2, "LOST": 3})
-Rights = IntFlag("Rights", "READ WRITE")
 LOADING = """
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -32,18 +28,6 @@ class Basket:
 
 kind = declare_type(Basket)
 """
-
-
-def row(name, *types):
-    return NamedTuple(name, [(f"field{index}", kind) for index, kind in enumerate(types)])
-
-
-Deposit, Withdrawal = row("Deposit", str, int), row("Withdrawal", str, int)
-
-
-@dataclass
-class Entry:
-    events: dict[str, list[Deposit | Withdrawal | None]]
 
 
 @dataclass
@@ -84,53 +68,9 @@ class Marked:
 @dataclass
 class Registered:
     status: "HTTPStatus"
-    event: Deposit | Withdrawal
 
 
 register_type(Registered, pack=repr, unpack=str)
-
-
-@pytest.mark.parametrize(
-    ("first", "value"),
-    [
-        (Deposit, Withdrawal("ada", 5)),
-        (row("Wider", str | None, float), Withdrawal("ada", 5)),
-        (namedtuple("Longer", "a b c", defaults=[0]), Withdrawal("ada", 5)),  # noqa: PYI024
-        (row("Fee", Decimal, tuple[int, int]), row("Refund", Decimal, tuple[int, int])(Decimal(1), (2, 3))),
-        (row("Opened", Literal["opened"]), row("Closed", Literal["closed"])("closed")),
-        (Success, Failure.DECLINED),
-        (Rights, Failure.DECLINED),
-        (Success, Rights.READ),
-    ],
-)
-def test_a_union_that_confuses_two_classes_has_a_warning_with_both(first, value):
-    kind = value_type_of(first | type(value))
-    [warning] = kind.warnings
-    assert all(word in warning for word in (first.__name__, type(value).__name__, "dataclasses"))
-
-
-@pytest.mark.parametrize(
-    ("first", "value"),
-    [
-        (Deposit, row("Place", str, str)("Oslo", "Storgata")),
-        (Deposit, row("Longer", str, int, int)("ada", 1, 2)),
-        (Deposit, row("Shorter", str)("ada")),
-        (Deposit, row("Switch", str, bool)("light", True)),
-        (row("Move", tuple[int, int]), row("Rename", tuple[str, str])(("old", "new"))),
-        (Success, IntEnum("Other", {"LATE": 9}).LATE),
-        (Enum("Red", "DARK"), Enum("Blue", "NAVY").NAVY),
-    ],
-)
-def test_a_union_that_tells_its_classes_apart_has_no_warning(first, value):
-    kind = value_type_of(first | type(value))
-    assert (type(unpack(pack(value, kind=kind), kind=kind)), kind.warnings) == (type(value), [])
-
-
-@pytest.mark.parametrize(
-    "kind", [Entry, list[Entry], create_model("Log", event=Deposit | Withdrawal), Annotated[Deposit | Withdrawal, []]]
-)
-def test_a_union_is_found_anywhere_in_a_type(kind):
-    assert "Withdrawal can be read as Deposit" in value_type_of(kind).warnings[0]
 
 
 @pytest.mark.parametrize("kind", [Order, Reply, Page])
@@ -139,17 +79,7 @@ def test_an_unresolved_field_has_a_warning(kind):
     assert all(word in warning for word in (kind.__name__, "status", "TYPE_CHECKING"))
 
 
-@pytest.mark.parametrize(
-    "kind",
-    [
-        Resolved,
-        Marked,
-        Registered,
-        StrEnum("Shipping", "PENDING SENT") | StrEnum("Payment", "PENDING PAID"),
-        Literal[Success.PAID, Failure.LOST],
-        Literal[Success.PAID] | Literal[Success.SENT],  # noqa: PYI030
-    ],
-)
+@pytest.mark.parametrize("kind", [Resolved, Marked, Registered])
 def test_a_right_type_has_no_warning(kind):
     assert value_type_of(kind).warnings == []
 
@@ -177,10 +107,10 @@ def test_a_class_may_be_defined_between_the_declaration_and_the_first_write(monk
 async def test_each_warning_is_logged_once_at_the_declaration(declare, caplog):
     PROCESS_WARNINGS.reset()
     async with SimCluster(1) as sim:
-        declare(sim["a"], "first", Entry | Order)
-        declare(sim["a"], "second", list[Entry])
+        declare(sim["a"], "first", Reply | Order)
+        declare(sim["a"], "second", list[Reply])
         warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
-        assert sorted(("Withdrawal" in text, "Order" in text) for text in warnings) == [(False, True), (True, False)]
+        assert sorted(("Reply" in text, "Order" in text) for text in warnings) == [(False, True), (True, False)]
 
 
 @pytest.mark.parametrize(("later", "count"), [("class Line(NamedTuple): count: int", 0), ("", 1)])

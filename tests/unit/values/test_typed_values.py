@@ -363,7 +363,7 @@ def test_a_defaultdict_arrives_with_the_default_of_its_annotation() -> None:
     assert crossed(defaultdict[str, list[date]], defaultdict(list))["x"] == []
     for annotation in (defaultdict, defaultdict[str, Any], defaultdict[str, int | None]):
         with pytest.raises(KeyError):
-            crossed(annotation, defaultdict(int, a=1))["b"]
+            crossed(annotation, defaultdict(None, a=1))["b"]
 
 
 # -- values that cannot be sent
