@@ -288,8 +288,8 @@ def test_call_prints_the_reply_of_an_actor(nodes: Nodes) -> None:
         ("bravo nosuch name", 1, "not-found", "NoSuchServer"),
         ("nosuch clerk name", 1, "not-found", "no member is named 'nosuch', according to alpha"),
         ("bravo clerk echo {", 2, "usage", "invalid JSON"),
-        ("bravo clerk echo 123456789012345678901234567890", 2, "usage", "cannot send the arguments"),
-        ('bravo clerk echo "\\ud800"', 2, "usage", "cannot send the arguments"),
+        ("bravo clerk echo 123456789012345678901234567890", 2, "usage", "UnsupportedPayload: args[0]"),
+        ('bravo clerk echo "\\ud800"', 2, "usage", "UnsupportedPayload: args[0]"),
     ],
 )
 def test_a_failed_call_gives_an_exit_code_a_message_and_a_hint(
