@@ -1,19 +1,15 @@
 """Builds the values of an actor's fields from their saved trees (`clusterkit.keyed.fields.saved_values`). This is pure.
 
 The fields of nested dataclasses and pydantic models follow the same rules as the actor's own fields
-(`clusterkit.keyed.fields.restoring`). Validators and ``__post_init__`` run again and may refuse an object. But as long
-as its class has the fields that it was saved with, they cannot change a saved value. Otherwise they can, which is
-logged.
+(`clusterkit.keyed.fields.restoring`). They are built like all objects, by `clusterkit.values.loader`.
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping
-from contextlib import suppress
-from copy import copy
+from collections.abc import Callable, Collection, Mapping
 from enum import Enum
 from functools import cached_property, partial
 from typing import Any
 
-from clusterkit.keyed.fields.saved_values import FieldPacker, is_same, plain
+from clusterkit.keyed.fields.saved_values import plain
 from clusterkit.keyed.fields.tuple_order import TupleOrder
 from clusterkit.keyed.fields.unknown_fields import UnknownFields
 from clusterkit.values.checksums import field_hints, is_moved, shape_of, text_of_hint
@@ -22,11 +18,10 @@ from clusterkit.values.codecs.objects import ModelCodec, ObjectCodec, registered
 from clusterkit.values.codecs.singles import PlainCodec
 from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.loaded_classes import class_at
+from clusterkit.values.loader import Build, load_object
 from clusterkit.values.message_types import find_type
+from clusterkit.values.records import record_of
 from clusterkit.values.stored import check_fit, follow_moves, tag_of
-
-Build = Callable[[dict[str, Any]], Any]
-_COPIED = frozenset({list, dict, set})  # a validator may change them in place
 
 
 class FieldLoader:
@@ -45,8 +40,6 @@ class FieldLoader:
         self._shapes: dict[tuple[str, type], Mapping[str, int] | None] = {}
         self.invalid_defaults: dict[str, str] = {}
         """By model name: why the model would refuse its own defaults."""
-        self.overwritten: set[str] = set()
-        """The fields of changed classes, as ``Class.field``, whose saved values their own code has replaced."""
         self.unknown = unknown
         self._checks_all = checks_all
 
@@ -104,7 +97,7 @@ class FieldLoader:
             return tree
         if type(tree.value) is dict and not registered_as(tree.tag):
             return Tagged(tree.tag, tree.value, tree.unset, build=self._object)
-        return Tagged(tree.tag, self._prepare(tree.value))
+        return Tagged(tree.tag, self._prepare(tree.value), tree.unset)
 
     def _message(self, node: Tagged) -> Any:
         kind = find_type(node.tag)
@@ -136,20 +129,13 @@ class FieldLoader:
                 error.put_under(f".{name}")
                 raise
 
-        # Building runs the validators and `__post_init__`. If all fields of the class are as they were saved, undo what
-        # that code has changed. Otherwise its changes stay, and those to unchanged fields are reported. Neither happens
-        # with `checks_all`, or if no checksums were saved.
-        made = build({name: copy(value) if type(value) in _COPIED else value for name, value in values.items()})
-        if not (is_complete := shape.keys() <= values.keys()):
+        # The plain values from `migrate` are input, which validators convert. A message's own `build` uses the loader.
+        if self._checks_all or type(node) is SavedMessage:
+            made = build(dict(values))
+        else:
+            made = load_object(record_of(cls), build, values, node.value, codecs)
+        if not shape.keys() <= values.keys():
             self.unknown.is_exact = False
-        if saved is not None and not self._checks_all:
-            if is_complete and (is_unchanged or shape.items() <= saved.items()):
-                for name in _changed(made, shape, values, codecs):
-                    with suppress(AttributeError):  # a property without a setter
-                        object.__setattr__(made, name, values[name])
-            else:
-                same = [name for name in shape if name in values and shape[name] == saved.get(name)]
-                self.overwritten.update(f"{cls.__name__}.{name}" for name in _changed(made, same, values, codecs))
 
         if extras and self._checks_all:  # they went through plain values, and may have lost their types
             self.unknown.shapes = {**self.unknown.shapes, node.tag: shape}
@@ -174,18 +160,3 @@ class FieldLoader:
 def _is_model_extra(cls: type, name: str, saved: Mapping[str, int] | None) -> bool:
     """Return whether ``name`` is an extra field that the model ``cls`` allows, and was not declared when saved."""
     return getattr(cls, "model_config", {}).get("extra") == "allow" and name not in (saved or ())
-
-
-def _changed(made: Any, names: Iterable[str], values: Mapping[str, Any], codecs: Mapping[str, Codec]) -> list[str]:
-    """Return the fields whose saved values a validator has changed. A conversion, as to a tuple, is no change."""
-    changed = []
-    for name in names:
-        if getattr(made, name, None) is (saved := values[name]):
-            continue
-        with suppress(Exception):  # `==` of numpy arrays, for example
-            now, pack = getattr(made, name), codecs.get(name, PLAIN).pack
-            if now is not None and (type(now) is not type(saved) or now == saved):
-                continue
-            if not is_same(FieldPacker().pack(pack(now)), FieldPacker().pack(pack(saved))):
-                changed.append(name)
-    return changed

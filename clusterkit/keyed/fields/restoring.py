@@ -97,7 +97,6 @@ class StateRestorer:
                     raise ValueError(f"{misfit(error, name)}: convert it in a method migrate(self, old)") from error
             if name not in values or (unknown.objects, loader.replaced) != changes:
                 outdated.append(name)
-        self._warn_of_overwritten(loader)
 
         # A field is *unfit* if it was loaded, but does not fit a changed `TypedDict` or `NewType`.
         unfit = [name for name in values if self._has_unfit_definitions(name, trees[name], types)]
@@ -123,13 +122,6 @@ class StateRestorer:
             if name in values:
                 setattr(actor, name, values[name])
         return unknown
-
-    def _warn_of_overwritten(self, loader: FieldLoader) -> None:
-        for field in sorted(loader.overwritten):
-            text = (
-                f"the class of {field} has changed, and its __post_init__ or a validator has replaced the saved value"
-            )
-            self._warn(field, f"{self._cls.__name__}: {text}: give initial values as defaults")
 
     def types_to_save(self, unknown: UnknownFields) -> Mapping[str, int]:
         """Return the checksums that are saved with a restored state."""

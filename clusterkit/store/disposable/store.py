@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -12,7 +13,7 @@ from clusterkit.runtime import now, until
 from clusterkit.store.counters import add, check_amount
 from clusterkit.store.disposable.sqlite import FileTable
 from clusterkit.store.disposable.table import KEEP, MAX_KEYS, MAX_NUMBER, Table, Value
-from clusterkit.store.limits import check_ttl, pack, unpack
+from clusterkit.store.limits import check_ttl, pack, unpack, updated
 from clusterkit.store.table import Item
 
 logger = logging.getLogger("clusterkit.store")
@@ -146,7 +147,7 @@ class DisposableStore:
     async def update(self, key: str, function: Callable[[Any], Any], *, ttl: float | None = None) -> Any:
         """Replace a value with the result of calling ``function`` on it, as `Store.update` does."""
         ttl = check_ttl(ttl)
-        return await self._update(key, function, ttl, KEEP if ttl is None else ttl)
+        return await self._update(key, partial(updated, function), ttl, KEEP if ttl is None else ttl)
 
     async def _update(self, key: str, function: Callable[[Any], Any], first_ttl: float | None, ttl: float) -> Any:
         """Update a key. It gets ``first_ttl`` if it is missing, and otherwise ``ttl``.

@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+from contextlib import nullcontext
 from dataclasses import make_dataclass
 from types import ModuleType
 
@@ -54,7 +55,7 @@ async def test_an_older_update_does_not_drop_a_newer_field(is_set, is_plain):
         store = sim["a"].store
         await (store("rows").put("k", rows.model_dump()) if is_plain else store("rows", type=new).put("k", rows))
         old = store("rows", type=rows_of(model()))
-        with pytest.raises(ValueUnreadable, match="tags"):
+        with pytest.raises(ValueUnreadable, match="tags") if is_plain else nullcontext():
             await old.update("k", lambda same: same)
         assert (await old.get("k")).model_dump() == {"all": [{"id": 1}]}
         assert (await store("rows", type=new).get("k")).model_dump() == rows.model_dump()

@@ -1,7 +1,6 @@
 """What a model does with a field that it lacks: keep the value safe, convert the field, or drop one that is unused."""
 
 import math
-from contextvars import copy_context
 from dataclasses import dataclass
 from decimal import Decimal
 from itertools import count
@@ -12,8 +11,9 @@ from pydantic import BaseModel, Field, PrivateAttr, create_model, model_validato
 
 from clusterkit import ValueUnreadable, message, register_type
 from clusterkit.store.limits import pack, unpack
-from clusterkit.values.codecs.objects import UPDATING
+from clusterkit.values.payload import decode_plain
 from clusterkit.values.typed import value_type_of
+from tests.unit.values.test_value_type import updated
 
 TICKS = count()
 
@@ -49,11 +49,13 @@ def model(prepare=None, extra=None, **fields):
     return create_model("Row", __config__=config, __validators__=validators, **fields)
 
 
-def read(value, kind, *, is_update):
-    packed = pack(value, kind=value_type_of(type(value)))
-    context = copy_context()
-    context.run(UPDATING.set, is_update)
-    return context.run(unpack, packed, kind=value_type_of(kind))
+def read(value, kind):
+    return unpack(pack(value, kind=value_type_of(type(value))), kind=value_type_of(kind))
+
+
+def after_update(value, kind):
+    """Return the stored fields after a program with the class ``kind`` has updated the value."""
+    return decode_plain(updated(pack(value, kind=value_type_of(type(value))), kind))
 
 
 @pytest.mark.parametrize(
@@ -68,8 +70,7 @@ def read(value, kind, *, is_update):
 )
 def test_an_update_does_not_drop_a_field_beside_a_value_that_never_equals_its_copy(annotation, value):
     newer = model(part=annotation, coupon=str)(part=value, coupon="SPRING")
-    with pytest.raises(ValueUnreadable, match="coupon"):
-        read(newer, model(part=annotation), is_update=True)
+    assert after_update(newer, model(part=annotation))["coupon"] == "SPRING"
 
 
 @pytest.mark.parametrize("builds_per_tick", [1, 2, 3, 4])
@@ -77,8 +78,8 @@ def test_an_update_does_not_drop_a_field_beside_a_value_that_never_equals_its_co
 def test_an_update_does_not_drop_a_field_whenever_the_clock_of_a_timestamp_ticks(builds_per_tick, start):
     builds = count(start)
     older = model(lambda data: data | {"changed_at": next(builds) // builds_per_tick}, changed_at=int)
-    with pytest.raises(ValueUnreadable, match="coupon"):
-        read(model(changed_at=int, coupon=str)(changed_at=0, coupon="SPRING"), older, is_update=True)
+    newer = model(changed_at=int, coupon=str)(changed_at=0, coupon="SPRING")
+    assert after_update(newer, older) == {"changed_at": 0, "coupon": "SPRING"}
 
 
 @pytest.mark.parametrize(
@@ -95,27 +96,25 @@ def test_an_update_does_not_drop_a_field_whenever_the_clock_of_a_timestamp_ticks
 )
 def test_an_update_accepts_a_field_that_a_validator_converts(annotation, convert):
     newer = model(lambda data: {"new": convert(data.get("old"))}, new=annotation)
-    assert read(model(old=int)(old=150), newer, is_update=True).model_fields_set == {"new"}
+    assert after_update(model(old=int)(old=150), newer).keys() == {"new"}
 
 
-@pytest.mark.parametrize("is_update", [False, True])
-def test_a_strict_model_drops_an_unknown_field_only_if_it_was_never_set(is_update):
+def test_a_strict_model_reads_an_unknown_field_only_if_it_was_never_set():
     newer, older = model(id=int, phone=(str | None, None)), model(extra="forbid", id=int)
-    assert read(newer(id=1), older, is_update=is_update) == older(id=1)
+    assert read(newer(id=1), older) == older(id=1)
     for phone in None, "123":
         with pytest.raises(ValueUnreadable, match="phone"):
-            read(newer(id=1, phone=phone), older, is_update=is_update)
+            read(newer(id=1, phone=phone), older)
 
 
-def test_a_strict_model_reads_but_does_not_update_a_value_with_an_unknown_default():
+def test_a_strict_model_reads_and_keeps_an_unknown_default():
     value, older = model(id=int, fee=(Decimal, Decimal(2)))(id=1), model(extra="forbid", id=int)
-    assert read(value, older, is_update=False) == older(id=1)
-    with pytest.raises(ValueUnreadable, match="fee"):
-        read(value, older, is_update=True)
+    assert read(value, older) == older(id=1)
+    assert after_update(value, older) == {"id": 1, "fee": "2"}
 
 
 def test_a_strict_model_still_gets_an_unset_field_through_an_alias_or_a_validator():
     value = model(old=(int, 3))()
     aliased = model(extra="forbid", new=(int, Field(alias="old")))
     converting = model(lambda data: {"new": data["old"]}, extra="forbid", new=int)
-    assert [read(value, kind, is_update=False).new for kind in (aliased, converting)] == [3, 3]
+    assert [read(value, kind).new for kind in (aliased, converting)] == [3, 3]

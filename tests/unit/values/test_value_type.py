@@ -1,6 +1,5 @@
 """What a ``type=`` accepts, converts and refuses."""
 
-from contextvars import copy_context
 from dataclasses import dataclass, make_dataclass
 from datetime import datetime
 from decimal import Decimal
@@ -11,9 +10,9 @@ import pytest
 from pydantic import BaseModel, Field, RootModel, SecretBytes, SecretStr, create_model, model_validator
 
 from clusterkit import ConfigError, MessageTooLarge, UnsupportedPayload, ValueUnreadable
-from clusterkit.store.limits import pack, unpack
+from clusterkit.store.limits import PartlyRead, pack, unpack
 from clusterkit.store.names import check_store_type
-from clusterkit.values.codecs.objects import UPDATING
+from clusterkit.store.table import Item
 from clusterkit.values.message_types import UnknownMessage
 from clusterkit.values.payload import MAX_WIDTH, TYPED_EXT
 from clusterkit.values.stored import with_moves
@@ -179,15 +178,12 @@ def test_the_former_name_of_a_field_is_never_ignored(options):
         read(row_with(Decimal(7)), kind)
 
 
-def read_for_update(packed, kind):
-    context = copy_context()
-    context.run(UPDATING.set, True)
-    return context.run(read, packed, kind)
-
-
-def test_an_update_refuses_to_drop_a_field_of_a_newer_model():
-    with pytest.raises(ValueUnreadable, match="no field 'old'"):
-        read_for_update(row_with(Decimal(7)), create_model("Row", count=(int, ...)))
+def updated(packed, kind):
+    """Read a value and write it back, as an update that changes nothing does."""
+    kind, version = value_type_of(kind), PartlyRead("1")
+    item, version.kept = kind.read_for_writing(lambda: Item(unpack(packed, kind=kind), version))
+    version.key = "key"
+    return pack(item.value, kind=kind, version=version)
 
 
 @pytest.mark.parametrize(
@@ -200,9 +196,9 @@ def test_an_update_refuses_to_drop_a_field_of_a_newer_model():
 )
 def test_an_update_drops_an_unknown_key_of_plain_data_only_if_it_is_none(kind, wrap):
     empty, filled = (pack(wrap({"paidAt": None, "note": note})) for note in (None, "fragile"))
-    assert read_for_update(empty, kind) == read(filled, kind)
+    assert read(updated(empty, kind), kind) == read(filled, kind)
     with pytest.raises(ValueUnreadable, match="no field 'note'"):
-        read_for_update(filled, kind)
+        updated(filled, kind)
 
 
 @pytest.mark.parametrize(

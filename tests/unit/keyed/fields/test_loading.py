@@ -177,21 +177,14 @@ def tidy(**fields: Any) -> Any:
     return make_dataclass("Shelf", [(*item, None) for item in hints.items()], namespace={"__post_init__": post_init})
 
 
-@pytest.mark.parametrize(
-    ("fields", "name", "warnings"),
-    [
-        pytest.param({}, " top ", 0, id="a field is removed"),
-        pytest.param({"size": int | None}, "top", 1, id="another field has a new type"),
-        pytest.param({"size": int, "name": str | None}, "top", 0, id="the field itself has a new type"),
-    ],
-)
-def test_a_changed_class_may_change_a_saved_value(fields: dict[str, Any], name: str, warnings: int) -> None:
+@pytest.mark.parametrize("fields", [{}, {"size": int | None}, {"size": int, "name": str | None}])
+def test_a_changed_class_does_not_change_a_saved_value(fields: dict[str, Any]) -> None:
     old = tidy(size=int)
     shelf = old("", {}, 1)
     shelf.name, shelf.prices = " top ", {"pear": 1, "fig": 1}
     new = Release(Release(shelf=old | None).save(shelf=shelf), shelf=tidy(**fields) | None)
-    assert new.actor.shelf.name == name
-    assert ["Shelf.name" in text for text in new.schema.take_warnings()] == [True] * warnings
+    assert (new.actor.shelf.name, [*new.actor.shelf.prices]) == (" top ", ["pear", "fig"])
+    assert new.schema.take_warnings() == []
 
 
 def test_a_dict_from_migrate_passes_through_post_init_without_a_warning() -> None:

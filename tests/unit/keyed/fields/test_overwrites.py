@@ -44,13 +44,12 @@ def resetting(value: Any, *more: Any) -> Any:
 
 
 @pytest.mark.parametrize("initial", [None, ""])
-def test_a_post_init_resets_a_saved_value_only_with_a_warning_and_if_its_class_has_changed(initial: Any) -> None:
+def test_a_post_init_never_resets_a_saved_value(initial: Any) -> None:
     release = Release(seat=(seat := resetting(initial)))
     release.actor.seat.owner = "ada"
     same = Release(stored := release.save(), seat=seat)
     assert (same.actor.seat.owner, release.schema.take_warnings(), same.schema.take_warnings()) == ("ada", [], [])
-    [warning] = Release(stored, seat=resetting(initial, ("row", int, 0))).schema.take_warnings()
-    assert "Seat.owner" in warning
+    assert Release(stored, seat=resetting(initial, ("row", int, 0))).actor.seat.owner == "ada"
 
 
 def test_an_alias_of_a_field_from_the_constructor_is_reported() -> None:

@@ -1,0 +1,189 @@
+"""Validators and ``__post_init__`` may refuse a received object, but change only what is missing or of another type."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, make_dataclass
+from decimal import Decimal
+from itertools import count
+from typing import Annotated, Any, Literal
+
+import numpy as np
+import pytest
+from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, RootModel, create_model, model_validator
+from typing_extensions import TypedDict
+
+from clusterkit import ValueUnreadable, message
+from clusterkit.store.limits import pack, unpack
+from clusterkit.values.annotations import codec_of
+from clusterkit.values.payload import decode, encode
+from clusterkit.values.signatures import LazyCodec
+from clusterkit.values.typed import value_type_of
+
+NUMBERS = count()
+
+
+def read(value, kind=None):
+    return unpack(pack(value, kind=value_type_of(type(value))), kind=value_type_of(kind or type(value)))
+
+
+def model(name="Row", **fields):
+    return create_model(name, **fields)
+
+
+@dataclass
+class Line:
+    cents: int
+
+
+@dataclass(frozen=True, slots=True)
+class Order:
+    lines: list[Line]
+    tags: dict[str, set[str]]
+    id: int = field(init=False)
+
+    def __post_init__(self):
+        object.__setattr__(self, "id", next(NUMBERS))
+        self.tags["all"].add(f"seen {self.id}")
+        self.lines.append(Line(1))
+        for line in self.lines:
+            line.cents *= 2
+
+
+@message
+@dataclass
+class Note:
+    words: list[str]
+    number: int = 0
+
+    def __post_init__(self):
+        self.words.append("!")
+        self.number += 1
+
+
+class Taxed(BaseModel):
+    cents: int
+
+    @model_validator(mode="after")
+    def add_tax(self):
+        self.cents += 20
+        return self
+
+
+class Basket(BaseModel):
+    """It has no validator, but pydantic runs those of its lines again."""
+
+    lines: dict[int, Taxed]
+
+
+class Doubled(RootModel[list[Annotated[int, AfterValidator(lambda number: 2 * number)]]]):
+    pass
+
+
+class Open(BaseModel, extra="allow"):
+    @model_validator(mode="before")
+    @classmethod
+    def shout(cls, data):
+        return {name: f"{text}!" for name, text in data.items()}
+
+
+class Stripped(BaseModel, str_strip_whitespace=True):
+    name: str
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        Order([Line(5)], {"all": set()}),
+        Note(["a"]),
+        Taxed(cents=100),
+        Basket(lines={7: Taxed(cents=100)}),
+        Doubled([1, 2]),
+        Open(word="a"),
+        Stripped.model_construct(name=" a "),
+    ],
+    ids=lambda value: type(value).__name__,
+)
+def test_an_object_arrives_equal_whatever_its_class_does_when_it_is_built(value):
+    assert read(value) == value
+
+
+def test_a_decimal_keeps_its_digits_although_the_validated_one_is_equal():
+    row = model(price=Annotated[Decimal, AfterValidator(Decimal.normalize)]).model_construct(price=Decimal("1.10"))
+    assert str(read(row).price) == "1.10"
+
+
+@dataclass
+class Picture:
+    pixels: np.ndarray
+
+    def __post_init__(self):
+        self.pixels /= 2
+
+
+def test_an_array_is_not_scaled_again():
+    assert read(Picture(np.array([4.0]))).pixels.tolist() == [2.0]
+
+
+@dataclass
+class Indexed:
+    lines: list[Line]
+
+    def __post_init__(self):
+        if not self.lines:
+            raise ValueError("it is empty")
+        self.first, self.all = self.lines[0], self.lines
+
+
+def test_post_init_still_refuses_and_its_other_attributes_refer_to_the_fields():
+    made = read(Indexed([Line(1)]))
+    assert made.first is made.lines[0]
+    assert made.all is made.lines
+    lax = make_dataclass("Indexed", [("lines", list[Line])], namespace={"__module__": __name__})
+    lax.__module__ = __name__
+    with pytest.raises(ValueUnreadable, match="it is empty"):
+        read(lax([]), Indexed)
+
+
+@pytest.mark.parametrize(("hint", "convert"), [(Sequence[int], tuple), (Any, tuple), (Sequence[int], np.array)])
+def test_a_class_that_does_not_travel_is_restored_by_post_init(hint, convert):
+    def post_init(self):
+        self.parts = convert(self.parts)
+
+    value = make_dataclass("Row", [("parts", hint)], namespace={"__post_init__": post_init})([1, 2])
+    assert type(read(value).parts) is type(value.parts)
+
+
+class Place(TypedDict):
+    city: str
+    country: str
+
+
+@pytest.mark.parametrize(
+    ("old", "value", "new", "convert", "expected"),
+    [
+        (str, "7", int, lambda old: int(old) + 1, 8),
+        (list[str], ["7"], list[int], lambda old: old, [7]),
+        (str, "open", Literal["active"], lambda _: "active", "active"),
+        (dict, {"city": "Oslo"}, Place, lambda old: old | {"country": "NO"}, {"city": "Oslo", "country": "NO"}),
+    ],
+)
+def test_a_field_of_another_type_is_converted(old, value, new, convert, expected):
+    newer = model(part=Annotated[new, BeforeValidator(convert)], count=Annotated[int, AfterValidator(lambda n: n + 1)])
+    older = model(part=old, count=int)
+    packed = encode(older(part=value, count=1), codec=LazyCodec(lambda: codec_of(older)))
+    assert vars(decode(packed, codec=LazyCodec(lambda: codec_of(newer)))) == {"part": expected, "count": 1}
+
+
+def test_a_missing_field_is_filled_in_also_by_the_enclosing_object():
+    def fill(self):
+        for line in self.lines:
+            line.currency, line.cents = "EUR", line.cents + 20
+        return self
+
+    old_line, new_line = model("Line", cents=int), model("Line", cents=int, currency=(str, Field("")))
+    newer = model(lines=list[new_line], __validators__={"fill": model_validator(mode="after")(fill)})
+    stored = model(lines=list[old_line])(lines=[old_line(cents=100)])
+    assert vars(read(stored, newer).lines[0]) == {"cents": 100, "currency": "EUR"}
+
+
+def test_plain_data_is_converted_like_json():
+    assert unpack(pack({"cents": 100}), kind=value_type_of(Taxed)).cents == 120
