@@ -9,6 +9,8 @@ import signal
 from collections.abc import Coroutine, Iterable
 from typing import Any, TypeVar
 
+from clusterkit.values.codecs.singles import AS_LISTS
+
 T = TypeVar("T")
 
 
@@ -19,6 +21,7 @@ def run_work(runner: asyncio.Runner, work: Coroutine[Any, Any, T]) -> T:
     former = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
 
     async def begin() -> T:
+        AS_LISTS.set(True)  # a command only prints the values that it gets
         signal.pthread_sigmask(signal.SIG_SETMASK, former)
         return await work
 

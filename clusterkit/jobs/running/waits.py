@@ -168,7 +168,7 @@ class Value(Sleep):
 
     def _fitting(self, step: Step, sent: SentValue) -> bytes | None:
         """Return a value as the wait takes it, or None if it does not fit."""
-        packed, reason = self._expected.converted(sent.value) if sent.is_json else (sent.value, "")
+        packed, reason = self._expected.converted(sent) if sent.is_json or sent.zoned else (sent.value, "")
         if problem := self._expected.problem_with(packed):
             self._unfit.add(self._slot)
             logger.warning(

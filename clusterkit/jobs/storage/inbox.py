@@ -17,6 +17,7 @@ from typing import NamedTuple
 from clusterkit.errors import Conflict, ValueUnreadable
 from clusterkit.runtime import entropy, wall_time
 from clusterkit.store.store import Store
+from clusterkit.values.stored import pack_tree, parse_tree
 
 STEP = "step/"
 """The prefix of all keys that belong to the steps of jobs."""
@@ -32,6 +33,8 @@ class SentValue(NamedTuple):
     value: bytes
     is_json: bool = False
     """Whether it is from the command line, and so is converted to the expected type."""
+    zoned: bytes = b""
+    """If its datetimes have zones: the value with them, for a wait whose type keeps them. ``value`` is then in UTC."""
 
 
 def address_of(name: str, slot: int) -> str:
@@ -56,7 +59,7 @@ class Inbox:
             case None:
                 return None
             case [version, str(name), str(sent_id), float(at), bytes(value), *later] if version == _FORMAT:
-                return SentValue(name, sent_id, at, value, later[:1] == [True])
+                return SentValue(name, sent_id, at, value, later[:1] == [True], *later[1:2])
         raise ValueUnreadable(f"the value {key!r:.200} is not in a known format: upgrade clusterkit", key=key)
 
     async def first_free(self, name: str) -> int:
@@ -89,9 +92,10 @@ class Inbox:
             except Conflict:
                 slot = await self._store.get(key, slot)
         sent_id = entropy(8).hex() if sent_id is None else sent_id
+        in_utc = pack_tree(parse_tree(value))
         while True:
             try:
-                sent = SentValue(name, sent_id, wall_time(), value, is_json)
+                sent = SentValue(name, sent_id, wall_time(), in_utc, is_json, b"" if in_utc == value else value)
                 await self._store.put(self._prefix + address_of(name, slot), [_FORMAT, *sent], version="")
             except Conflict:
                 if (other := await self.read(address_of(name, slot))) is not None and other.id == sent_id:

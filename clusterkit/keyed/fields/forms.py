@@ -7,7 +7,8 @@ payload. A difference that a form cannot express is a *loss*, of which the autho
 A form is ``[class, parts]``, or ``["defaultdict", parts, factory]``. ``class`` is "" if the value has the right class
 already. For an object, ``parts`` has forms by field name. For a container it is a list of ``[start, stop, form]``, so
 that a run of equal forms is saved once. The parts of a dict are its values followed by its keys. The elements of a set
-are in the order of their `repr`. For a datetime or a time, the form is ``["timezone", name]`` or ``["ZoneInfo", key]``.
+are in the order of their `repr`. For a datetime or a time, the form is ``["timezone", name]``. A state that an earlier
+release has saved may also have ``["ZoneInfo", key]`` for a time.
 
 For example, ``[(1, 2), (3, 4), [5]]`` in a field without an annotation has the form ``["", [[0, 2, ["tuple", []]]]]``:
 the outer list has the right class, and its elements 0 and 1 are tuples.
@@ -31,6 +32,7 @@ from clusterkit.values.codecs.base import SCALARS
 from clusterkit.values.codecs.objects import registered_codec
 from clusterkit.values.field_checks import shown
 from clusterkit.values.records import is_record, is_simple_model, record_of
+from clusterkit.values.zones import zone_name
 
 Form = list[Any] | None
 
@@ -187,19 +189,9 @@ class Comparison:
         if zone is not None and zone.utcoffset(None) is None and type(zone) is not type(loaded.tzinfo):
             kind = f"{type(zone).__module__}.{type(zone).__qualname__}"
             self._lose(f"has a {kind} as its zone, and only its UTC offset is saved: use ZoneInfo with the zone's name")
-        elif value.fold != loaded.fold:
-            self._lose("will lose its fold: give it a ZoneInfo")
-        elif type(zone) is ZoneInfo and zone.key and type(loaded.tzinfo) is not ZoneInfo:
-            return ["ZoneInfo", zone.key]
         elif type(zone) is timezone and (name := zone_name(value)):
             return ["timezone", name]
         return None
-
-
-def zone_name(moment: Any) -> str:
-    """Return the name of a fixed offset, such as the "CET" of `datetime.astimezone`, or "" if it has no own name."""
-    name: str = moment.tzname()
-    return "" if name == timezone(moment.utcoffset()).tzname(None) else name
 
 
 class _Attribute(str):

@@ -17,7 +17,7 @@ from clusterkit import VectorClock, job, message, register_type
 from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.jobs.declaring.json_values import JsonDict, JsonList
 from clusterkit.jobs.running.step_results import Expected, json_problem, pack_value
-from clusterkit.jobs.storage.inbox import Inbox
+from clusterkit.jobs.storage.inbox import Inbox, SentValue
 from clusterkit.values.annotations import codec_of
 from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.payload import decode_plain
@@ -158,7 +158,7 @@ FITTING = [
 @pytest.mark.parametrize(("hint", "given", "value"), FITTING)
 def test_json_becomes_the_annotated_type(hint, given, value):
     expected = Expected(hint)
-    packed, reason = expected.converted(pack_value(given))
+    packed, reason = expected.converted(sent_json(given))
     assert (reason, json_problem(given, expected.shape)) == ("", "")
     assert (expected.unpack(packed), type(expected.unpack(packed))) == (value, type(value))
 
@@ -167,7 +167,7 @@ def test_a_shape_refuses_nothing_that_can_be_converted():
     for hint, *_ in FITTING:
         expected = Expected(hint)
         for given in [None, True, 0, 1.5, "", "5", [], {}, *(row[1] for row in FITTING)]:
-            assert expected.converted(pack_value(given))[1] or not json_problem(given, expected.shape), (hint, given)
+            assert expected.converted(sent_json(given))[1] or not json_problem(given, expected.shape), (hint, given)
 
 
 @pytest.mark.parametrize(
@@ -195,7 +195,7 @@ def test_a_shape_refuses_nothing_that_can_be_converted():
 def test_json_that_cannot_fit_is_refused_without_the_type_and_with_it(hint, text):
     expected, given = Expected(hint), json.loads(text)
     assert json_problem(given, expected.shape)
-    assert expected.problem_with(expected.converted(pack_value(given))[0])
+    assert expected.problem_with(expected.converted(sent_json(given))[0])
 
 
 @pytest.mark.parametrize(
@@ -259,3 +259,7 @@ async def test_a_stored_json_value_and_a_stored_shape_of_release_0_5_0_are_read(
     shape = b"\x92\xa7Verdict\x92\xa6one of\x92\xa1y\xa3YES"
     assert not json_problem("y", shape)
     assert "Verdict" in json_problem("maybe", shape)
+
+
+def sent_json(value):
+    return SentValue("name", "id", 0.0, pack_value(value), is_json=True)

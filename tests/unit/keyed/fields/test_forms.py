@@ -96,7 +96,6 @@ def test_the_factory_that_init_makes_is_recognized(make: Any) -> None:
     ("value", "hint", "words"),
     [
         ({frozenset({Level.HIGH}), frozenset({2})}, set[frozenset[int]], "a set whose elements will lose their types"),
-        (datetime(2030, 10, 27, 2, 30, fold=1), datetime, "fold"),  # noqa: DTZ001
         (defaultdict(deque), Any, "default_factory"),
         (defaultdict(partial(Box, None)), Any, "default_factory"),
         (defaultdict(partial(defaultdict, int, {"a": 1})), Any, "default_factory"),

@@ -8,13 +8,13 @@ from functools import cached_property, partial
 from typing import Any
 from zoneinfo import ZoneInfo
 
+import numpy as np
 import pytest
 from pydantic import BaseModel, Field, PrivateAttr
 
 from clusterkit import register_type
 from clusterkit.errors import ConfigError
 from clusterkit.keyed.fields.forms import Restoration
-from clusterkit.keyed.model.snapshot import unpack_snapshot
 from tests.unit.keyed.releases import Release, set_in_init, warnings_for
 
 
@@ -140,9 +140,8 @@ def test_a_moment_keeps_its_zone_and_the_name_of_its_zone(moment: Any) -> None:
 
 def test_a_zone_that_this_machine_lacks_leaves_the_offset() -> None:
     release = Release(thing=time)
-    form = unpack_snapshot(release.save(thing=time(1, tzinfo=ZoneInfo("UTC")))).fields.forms["thing"]
-    assert form == ["ZoneInfo", "UTC"]
     restoration = Restoration(release.schema._packer._fields["thing"].classes, None)
+    assert restoration.apply(["ZoneInfo", "UTC"], time(1, tzinfo=UTC)).tzinfo is ZoneInfo("UTC")
     assert restoration.apply(["ZoneInfo", "Nowhere"], time(1, tzinfo=UTC)).tzinfo is UTC
     assert restoration.failed
 
@@ -209,3 +208,11 @@ def test_an_attribute_that_a_registered_class_leaves_out_is_not_reported() -> No
     page = Page("a")
     page.rendered = "<p>a</p>"
     assert warnings_for(page, Page) == []
+
+
+def test_a_naive_datetime_keeps_its_fold_and_an_array_needs_no_annotation() -> None:
+    naive = MOMENTS[1].replace(tzinfo=None)
+    for hint, value in ((datetime | None, naive), (dict[str, Any], {"array": np.ones(2), "number": np.int8(1)})):
+        release = Release(thing=hint)
+        loaded = Release(release.save(thing=value), thing=hint).actor.thing
+        assert (repr(loaded), release.schema.take_warnings()) == (repr(value), [])
