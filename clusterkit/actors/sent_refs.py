@@ -4,7 +4,7 @@ Rules:
 
 - Decoding never connects, imports, or checks that the actor is alive. A reference does not keep its actor alive.
 - A reference to one run stays pinned to the incarnation of its node. A reference that is sent back to its actor's node
-  is local again.
+  is local again, but its messages are still copied, because its receiver cannot know where the actor runs.
 - The timeout and the retries of `Ref.with_` do not travel.
 """
 

@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
+from clusterkit.config import REMOVED
 from clusterkit.core.redaction import hides_variables
 from clusterkit.core.text import REMEDY
 from clusterkit.errors import ConfigError
@@ -91,8 +92,9 @@ class Variables:
         self._found = {  # the value and its origin
             name.removeprefix(PREFIX): (environ[name], name) for name in KNOWN if environ.get(name, "").strip()
         }
-        if environ.get("CLUSTERKIT_REJOIN", "").strip():
-            self._add_entry("rejoin", "", "CLUSTERKIT_REJOIN")  # which refuses it
+        for name in REMOVED:
+            if environ.get(PREFIX + name.upper(), "").strip():
+                self._add_entry(name, "", PREFIX + name.upper())  # which refuses it
         self.file: SettingsFile | None = None
         """The fields of `Config` in the file."""
         if path := self.get("CONFIG"):
@@ -105,11 +107,8 @@ class Variables:
     def _add_entry(self, name: str, value: Any, origin: str) -> None:
         if name in entries_of_command:
             return
-        if name == "rejoin":
-            raise ConfigError(
-                f"{origin} is no longer a setting, because a member always joins again after an automatic removal: "
-                "delete it"
-            )
+        if problem := REMOVED.get(name.replace("-", "_")):
+            raise ConfigError(f"{origin} {problem}")
         if name in _OPTIONS_IN_FILE:
             warn_of_settings(f"{origin} is not used: it is an option of a command, and no setting of a node")
             return

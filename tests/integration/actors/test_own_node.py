@@ -1,12 +1,25 @@
 """Messages with ``on=`` to the sender's own node, on real nodes, because simulated ones copy all of them."""
 
 import asyncio
-from collections import Counter, defaultdict
 from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
 
 import pytest
 
-from clusterkit import Config, GenServer, MessageTooLarge, NodeDown, NoQuorum, Ref, UnsupportedPayload, call, cast
+from clusterkit import (
+    Config,
+    ConfigError,
+    GenServer,
+    MessageTooLarge,
+    Node,
+    NodeDown,
+    NoQuorum,
+    NoReply,
+    Ref,
+    UnsupportedPayload,
+    call,
+    cast,
+)
 from clusterkit.admin.sending import call_actor
 from clusterkit.system.logs import PROCESS_WARNINGS
 from clusterkit.testing import LocalCluster
@@ -55,6 +68,21 @@ class Shard(GenServer):
         yield page
         page.clear()
 
+    @call
+    async def broken(self) -> AsyncIterator[int]:
+        yield 1
+        raise ValueError(self.rows)
+
+    @call
+    async def later(self) -> list:
+        await self.reply(self.caller, page := [1])
+        page.clear()
+        raise NoReply
+
+    @call
+    async def myself(self):
+        return self.ref
+
 
 def shards(**options):
     PROCESS_WARNINGS.reset()
@@ -62,8 +90,8 @@ def shards(**options):
 
 
 @pytest.mark.parametrize("on", "ab")
-async def test_with_copies_every_way_to_send_means_the_same_on_each_member(on, caplog):
-    async with shards(copy_messages=True) as cluster:
+async def test_every_way_to_send_means_the_same_on_each_member(on, caplog):
+    async with shards() as cluster:
         node = cluster["a"]
         ref = node.ref(Shard, "shard", on=on)
         received = await node.ref(Shard, "shard", on="b").call(Shard.echo, ref)
@@ -94,8 +122,8 @@ async def test_with_copies_every_way_to_send_means_the_same_on_each_member(on, c
 
 
 @pytest.mark.parametrize("on", "ab")
-async def test_with_copies_the_same_values_are_refused_on_each_member(on):
-    async with shards(copy_messages=True, message_limit=1 << 16) as cluster:
+async def test_the_same_values_are_refused_on_each_member(on):
+    async with shards(message_limit=1 << 16) as cluster:
         ref = cluster["a"].ref(Shard, "shard", on=on)
         for value, error in (asyncio.Queue(), UnsupportedPayload), (bytes(1 << 16), MessageTooLarge):
             with pytest.raises(error):
@@ -106,59 +134,75 @@ async def test_with_copies_the_same_values_are_refused_on_each_member(on):
         assert await ref.call(Shard.read) == []
 
 
-@pytest.mark.parametrize("copy_messages", [False, True])
-async def test_a_reference_without_a_node_still_shares(copy_messages, caplog):
-    async with shards(copy_messages=copy_messages) as cluster:
-        ref = cluster["a"].ref(Shard, "shard")
-        await ref.cast(Shard.add, rows := [1])
-        rows.clear()
-        assert (await ref.call(Shard.read))[0] is rows
+async def test_a_reference_without_a_node_still_shares(caplog):
+    async with shards() as cluster:
+        node = cluster["a"]
+        started = await node.start(actor := Shard())
+        for ref in node.ref(Shard, "shard"), node.whereis("shard"), started, actor.ref:
+            await ref.cast(Shard.add, queue := asyncio.Queue())
+            assert (await ref.call(Shard.read))[-1] is queue
     assert not caplog.messages
 
 
-CHANGES = {
-    "cleared": ([1, 2], list.clear),
-    "refilled": ([1, 2], list.reverse),
-    "longer": (list(range(100)), lambda rows: rows.append(0)),
-    "another value": ({"id": 1}, lambda row: row.update(id=2)),
-    "another key": ({"id": 1}, lambda row: row.update(key=row.pop("id"))),
-    "set": ({1}, lambda tags: tags.symmetric_difference_update({1, 2})),
-    "defaultdict": (defaultdict(int), lambda counts: counts["id"]),
-    "Counter": (Counter("a"), lambda counts: counts.update("a")),
-}
-
-
-@pytest.mark.parametrize("change", CHANGES)
-@pytest.mark.parametrize("way", ["cast", "keyword", "send"])
-async def test_without_copies_a_changed_argument_gets_one_warning(change, way, caplog):
-    original, apply = CHANGES[change]
+@pytest.mark.parametrize("on", "ab")
+async def test_deferred_replies_and_the_errors_of_streams_are_copies(on):
     async with shards() as cluster:
-        ref = cluster["a"].ref(Shard, "shard", on="a")
-        send = {"cast": ref.proxy.add, "keyword": lambda rows: ref.proxy.add(rows=rows), "send": ref.send}[way]
-        await send(original.copy())
-        await ref.call(Shard.read)
-        assert not caplog.messages
-        for _ in range(3):
-            await send(value := original.copy())
-            apply(value)
-        assert (await ref.call(Shard.read))[-1] is value
-    [message] = caplog.messages
-    assert ("Shard.handle_info" if way == "send" else "Shard.add") in message
-    assert "copy_messages" in message
+        ref = cluster["a"].ref(Shard, "shard", on=on)
+        assert await ref.call(Shard.later) == [1]
+        async with ref.stream(Shard.broken) as items:
+            assert await anext(items) == 1
+            with pytest.raises(ValueError, match=r"\[\]") as caught:
+                await anext(items)
+        caught.value.args[0].append("changed")
+        assert await ref.call(Shard.read) == []
 
 
+@pytest.mark.parametrize("on", "ab")
+@pytest.mark.parametrize("way", ["received", "start_on", "pool"])
+async def test_a_reference_that_could_be_to_any_member_copies(way, on):
+    async with shards() as cluster, AsyncExitStack() as stack:
+        node = cluster["a"]
+        if way == "received":
+            ref = await node.ref(Shard, "shard", on=on).call(Shard.myself)
+        elif way == "start_on":
+            cluster[on].allow_start(Shard)
+            ref = await node.start_on(on, Shard)
+        else:
+            await cluster[on].services.register("shard", "rows")
+            ref = await stack.enter_async_context(node.services.pool(Shard, "rows").acquire())
+
+        await ref.cast(Shard.add, rows := [1])
+        rows.clear()
+        (await ref.call(Shard.read)).clear()
+        assert await ref.call(Shard.read) == [[1]]
+        with pytest.raises(UnsupportedPayload, match=r"args\[0\]"):
+            await ref.cast(Shard.add, asyncio.Queue())
+
+
+def test_the_former_setting_is_refused_with_the_upgrade_step(tmp_path):
+    step = "is no longer a setting.*delete it, and omit on="
+    with pytest.raises(ConfigError, match=f"copy_messages {step}"):
+        Config(copy_messages=True)
+    (file := tmp_path / "settings.toml").write_text("copy-messages = true")
+    for environ in {"CLUSTERKIT_COPY_MESSAGES": "false"}, {"CLUSTERKIT_CONFIG": str(file)}:
+        with pytest.raises(ConfigError, match=step):
+            Node("shop", environ=environ)
+
+
+@pytest.mark.parametrize(("way", "handler"), [("abcast", Shard.add), ("multicall", Shard.keep)])
 @pytest.mark.parametrize(
     ("value", "error"), [({1}, UnsupportedPayload), (bytes(1 << 16), MessageTooLarge)], ids=["set", "large"]
 )
-async def test_abcast_logs_one_line_for_a_value_that_cannot_be_sent(value, error, caplog):
+async def test_a_value_that_cannot_be_sent_to_many_is_logged_once(way, handler, value, error, caplog):
     async with shards(message_limit=1 << 16) as cluster:
-        assert len((await cluster["a"].abcast(["b", "gone"], "shard", Shard.add, 1)).failed) == 1
+        send = getattr(cluster["a"], way)
+        assert len((await send(["b", "gone"], "shard", handler, 1)).failed) == 1
         assert not caplog.messages
         for _ in range(2):
-            replies = await cluster["a"].abcast(["a", "b"], "shard", Shard.add, value)
-            assert list(map(type, replies.failed.values())) == [error]
+            replies = await send(["a", "b"], "shard", handler, value)
+            assert list(map(type, replies.failed.values())) == [error, error]
     [message] = caplog.messages
-    assert "shard.add" in message
+    assert f"shard.{handler.__name__}" in message
 
 
 @pytest.mark.parametrize("kind", [NoQuorum, NodeDown])

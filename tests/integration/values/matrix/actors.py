@@ -65,7 +65,7 @@ async def multicall_abcast(cell):
 
 
 @on_a_member
-async def copy_messages(cell):
+async def own_node(cell):
     cell.via = cell.cluster.host
     assert await server(cell).proxy.echo(cell.second) is not cell.second or isinstance(cell.second, int | Enum), (
         "not copied"

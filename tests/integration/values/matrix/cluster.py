@@ -13,7 +13,7 @@ from tests.integration.values.matrix.cells import ASYNC_WAYS, TIMEOUT, WAYS, Cel
 from tests.integration.values.matrix.rows import ROWS
 from tests.support.nodes import COOKIE, eventually
 
-SETTINGS = {"cookie": COOKIE, "config": Config(call_timeout=TIMEOUT, copy_messages=True, watchdog=None)}
+SETTINGS = {"cookie": COOKIE, "config": Config(call_timeout=TIMEOUT, watchdog=None)}
 CONFLICTS = len(WAYS) + 1  # keys with siblings for each row; each cell that reads one also resolves it
 application_of = cache(Application)
 
