@@ -17,7 +17,7 @@ from clusterkit.core.foreign_errors import add_note, args_of, cause_of, name_of,
 from clusterkit.jobs.running.step_remains import Remains, pack_remains, unpack_remains
 from clusterkit.jobs.running.step_results import pack_by_class, unpack_by_class
 from clusterkit.values.exceptions.classes import builtin_base, describe, group_fields, make, stand_in
-from clusterkit.values.exceptions.tags import add_tags, remove_tags
+from clusterkit.values.exceptions.tags import add_tags, pack_typed, remove_tags, unpack_typed
 from clusterkit.values.loaded_classes import all_classes, exception_at, find_class, home_of
 from clusterkit.values.payload import decode, encode
 
@@ -98,8 +98,18 @@ class Packer:
             fields["notes"] = [*map(_storable, described.notes[:4])]
             parts, args = described.members, described.arguments()
             state = {name: value for name, value in described.attributes.items() if not (parts and name in _OF_GROUPS)}
-            fields["attributes"] = {name: self._value(error, value, name, lost) for name, value in state.items()}
-            fields["args"] = [self._value(error, value, f"args[{at}]", lost) for at, value in enumerate(args)]
+            cut: list[str] = []
+            fields["attributes"] = {name: self._value(error, value, name, cut) for name, value in state.items()}
+            fields["args"] = [self._value(error, value, f"args[{at}]", cut) for at, value in enumerate(args)]
+
+            # The second form gets the room that is left. A value that was packed by its class needs none.
+            first_forms = fields["attributes"] | {f"args[{at}]": packed for at, packed in enumerate(fields["args"])}
+            for name, packed in pack_typed(described).items():
+                if first_forms.get(name, ["typed"])[0] != "typed" and len(name) + len(packed) <= self._room:
+                    self._room -= len(name) + len(packed)
+                    fields.setdefault("typed", {})[name] = packed
+            lost += [name for name in cut if name not in (*lost, *fields.get("typed", ()))]
+
             if depth < _MAX_DEPTH:
                 first = {type(part): part for part in reversed(parts)}  # each class counts for `except*`
                 kept = (p for p in parts if first[type(p)] is p or (self._parts > 0 and self._room > 0))
@@ -115,8 +125,7 @@ class Packer:
                 if (size := len(encode([packed := pack(value)]))) <= self._room:
                     self._room -= size
                     return packed
-        if name not in lost:
-            lost.append(name)
+        lost.append(name)
         if isinstance(value, str | bytes):
             return _tagged(value[: _MAX_TEXT if self._room > 0 else 80])
         packed = pack_remains(value, error)
@@ -145,6 +154,7 @@ def unpack_failure(packed: bytes) -> Exception:
 def _rebuild(fields: dict[str, Any]) -> Exception:
     args, text = [*map(_unpack_value, fields["args"])], fields["text"]
     state = {name: _unpack_value(value) for name, value in fields["attributes"].items()}
+    unpack_typed(fields.get("typed", {}), args, state)
     if parts := fields.get("parts"):
         args = [args[0], [*map(_rebuild, parts)]]
     error = Exception(text)

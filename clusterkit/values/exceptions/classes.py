@@ -10,9 +10,13 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from clusterkit.core.foreign_errors import args_of, notes_of, set_args, set_state, state_of, text_of
+from clusterkit.errors import MessageTooLarge
 from clusterkit.values.loaded_classes import home_of
+from clusterkit.values.payload import is_far_too_large
 
 _HEAP_TYPE = 1 << 9  # the type flag of classes created at run time
+ITSELF = object()
+"""Stands for an exception in a list among its own attributes, such as Django's ``error_list``."""
 
 
 class Description(NamedTuple):
@@ -46,7 +50,11 @@ class Description(NamedTuple):
 
 def describe(error: BaseException) -> Description:
     """Describe an exception. Never raises, whatever its class does (`clusterkit.core.foreign_errors`)."""
-    return Description(error, text_of(error), notes_of(error), state_of(error), group_fields(error))
+    # A value that repeats its own parts may be too large to be ever printed or walked.
+    if is_far_too_large(args_of(error)):
+        error = MessageTooLarge(f"the arguments of {home_of(type(error))} are too large to be sent")
+    state = {name: object() if is_far_too_large(part) else part for name, part in state_of(error).items()}
+    return Description(error, text_of(error), notes_of(error), state, group_fields(error))
 
 
 def group_fields(error: BaseException) -> dict[str, Any]:
@@ -72,8 +80,13 @@ def make(kind: type[Exception], args: Sequence[Any], state: dict[str, Any], *, b
             base.__init__(error, *args)
     set_args(error, tuple(args))
     for name, value in state.items():
-        set_state(error, name, value)
+        set_state(error, name, replaced(value, ITSELF, error))
     return error
+
+
+def replaced(value: Any, old: object, new: object) -> Any:
+    """Return a list with ``new`` in place of ``old``. Any other value is returned as it is."""
+    return [new if item is old else item for item in value] if type(value) is list else value
 
 
 def builtin_base(kind: type[BaseException]) -> type[BaseException]:

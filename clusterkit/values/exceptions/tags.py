@@ -2,22 +2,30 @@
 
 An exception's arguments have no annotations, and its message is built from them. So tuples stay tuples here, and some
 standard types are supported that untyped payloads lack. A value is encoded as an array ``[tag, ...]``; scalars have no
-tag. The set of types is closed: a name from the wire can only refer to a loaded exception class.
+tag. The set of types is closed: a name from the wire can only refer to a loaded exception class or enum.
+
+A value that needs the class of an enum, a time zone, or the exception itself, is also written in a second form
+(`pack_typed`). A reader that lacks the class, or that does not know this form, uses the first.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from enum import Enum, Flag
+from functools import partial
 from pathlib import Path, PosixPath, PurePath, PurePosixPath, PureWindowsPath, WindowsPath
 from typing import Any, Self
 from uuid import UUID  # noqa: TID251 - only the type; no random UUIDs are made
 
-from clusterkit.core.foreign_errors import args_of, state_of, text_of
+from clusterkit.core.foreign_errors import args_of, is_own_name, state_of, text_of
 from clusterkit.errors import RemoteError
-from clusterkit.values.exceptions.classes import make
-from clusterkit.values.loaded_classes import exception_at, home_of
+from clusterkit.values.exceptions.classes import ITSELF, Description, make, replaced
+from clusterkit.values.loaded_classes import class_at, exception_at, home_of
 from clusterkit.values.message_types import type_of
+from clusterkit.values.payload import decode, encode
 from clusterkit.values.references import Reference
+from clusterkit.values.zones import in_zone, zone_text
 
 _MAX_DEPTH = 16
 _LONGEST = 4_096  # characters of the text that replaces a value that cannot be sent
@@ -54,11 +62,13 @@ _READERS: dict[str, Callable[[Any], Any]] = {
     "path": Path,
     "purepath": PurePath,
     "absent": lambda texts: Placeholder(*texts),
+    "moment": lambda parts: in_zone(remove_tags(parts[0]), parts[1]),
+    "itself": lambda _: ITSELF,
 }
 
 
 class Placeholder(str):
-    """The string that replaces an argument that could not be sent."""
+    """The string that replaces an argument or an attribute that could not be sent."""
 
     __slots__ = ("_shown",)
     _shown: str
@@ -106,12 +116,18 @@ def is_exact(value: Any) -> bool:
     return kind in _SCALARS or _is_message(value)
 
 
-def add_tags(value: Any, deeper: int = _MAX_DEPTH, *, whole: bool = True) -> Any:
-    """Return a value with type tags added.
+def add_tags(value: Any, deeper: int = _MAX_DEPTH, *, whole: bool = True, typed: bool = False) -> Any:
+    """Return a value with type tags added. With ``typed``, the tags of the second form are used too.
 
     Raises `TypeError` if a part of it cannot be sent. With ``whole=False`` that part becomes a `Placeholder` instead.
     """
     kind = type(value)
+    if typed and isinstance(value, Enum):
+        return ["enum", [home_of(kind), value.value if isinstance(value, Flag) else value.name]]
+    if typed and isinstance(value, datetime | time):
+        return ["moment", [["time" if isinstance(value, time) else "datetime", value.isoformat()], zone_text(value)]]
+    if value is ITSELF:
+        return ["itself", None]
     if kind is str and not _has_utf8(value):
         return ["str", value.encode("utf-8", "surrogatepass")]
     if kind is int and value not in _INT_64:
@@ -121,23 +137,74 @@ def add_tags(value: Any, deeper: int = _MAX_DEPTH, *, whole: bool = True) -> Any
         return [tag, write(value)]
     if isinstance(value, _SCALARS) or _is_message(value):  # including enum members
         return value
-    return _tag_parts(value, deeper, whole=whole)
+    return _tag_parts(value, deeper, whole=whole, typed=typed)
 
 
-def _tag_parts(value: Any, deeper: int, *, whole: bool) -> Any:
+def _tag_parts(value: Any, deeper: int, *, whole: bool, typed: bool) -> Any:
+    tag_part = partial(add_tags, deeper=deeper - 1, whole=whole, typed=typed)
     if deeper and isinstance(value, dict):
-        return ["dict", [[add_tags(part, deeper - 1, whole=whole) for part in item] for item in value.items()]]
+        return ["dict", [[*map(tag_part, item)] for item in value.items()]]
     if deeper and isinstance(value, list | tuple | set | frozenset):
         tag = next(tag for base, tag in _SEQUENCES.items() if isinstance(value, base))
-        return [tag, [add_tags(item, deeper - 1, whole=whole) for item in value]]
+        return [tag, [*map(tag_part, value)]]
+
     if isinstance(value, type) and issubclass(value, Exception):
         return ["class", home_of(value, ":")]
     if deeper and isinstance(value, Exception):
-        parts = list(args_of(value)), state_of(value)
-        return ["raised", [home_of(type(value), ":"), text_of(value), *(add_tags(part, deeper - 1) for part in parts)]]
+        parts = list(args_of(value)), _typed_state(value) if typed else state_of(value)
+        tagged = (tag_part(part, whole=not (typed and _is_of_django(value))) for part in parts)
+        return ["raised", [home_of(type(value), ":"), text_of(value), *tagged]]
+
     if whole:
         raise TypeError(f"a {type(value).__qualname__} cannot be sent")
     return ["absent", [str(value)[:_LONGEST], repr(value)[:_LONGEST]]]
+
+
+def try_tags(value: Any) -> Any:
+    """Return the result of `add_tags`, or None if the value cannot be sent."""
+    with suppress(Exception):  # a subclass of dict or list may raise anything
+        encode([[[tagged := add_tags(value)]]])  # nested as deeply as it will be in the message
+        return tagged
+    return None
+
+
+def pack_typed(described: Description) -> dict[str, bytes]:
+    """Return the second form of the arguments and attributes that need one, under names such as ``args[0]``.
+
+    Each is a payload of its own, so that a class which the reader lacks affects only one value.
+    """
+    values = {f"args[{at}]": value for at, value in enumerate(described.arguments())} | _typed_state(described.error)
+    is_of_django, packed = _is_of_django(described.error), {}
+    for name, value in values.items():
+        with suppress(Exception):  # it cannot be sent
+            tagged = add_tags(value, whole=not is_of_django, typed=True)
+            if name not in described.group and tagged != try_tags(described.attributes.get(name, value)):
+                packed[name] = encode(tagged)
+    return packed
+
+
+def unpack_typed(packed: Mapping[str, bytes], args: list[Any], state: dict[str, Any]) -> None:
+    """Put the values from `pack_typed` into ``args`` and ``state``, except those that cannot be built here."""
+    for name, payload in packed.items():
+        with suppress(Exception):  # its class is not loaded, or has changed
+            if name.startswith("args["):
+                args[int(name[5:-1])] = remove_tags(decode(payload))
+            elif is_own_name(name):
+                state[name] = remove_tags(decode(payload))
+
+
+def _is_of_django(error: BaseException) -> bool:
+    """Return whether an error is Django's ``ValidationError``, whose objects are only there to become its messages."""
+    return issubclass(type(error), exception_at("django.core.exceptions:ValidationError") or ())
+
+
+def _typed_state(error: Any) -> dict[str, Any]:
+    """Return the attributes of an exception for the second form."""
+    state = {name: replaced(value, error, ITSELF) for name, value in state_of(error).items()}
+    if _is_of_django(error) and not isinstance(state.get("message", ""), str):
+        # A lazy translation may choose its plural by `params`, so it is formatted here. Django will format it again.
+        state["message"] = error.messages[0].replace("%", "%%" if error.params else "%")
+    return state
 
 
 def _has_utf8(text: str) -> bool:
@@ -175,4 +242,9 @@ def _raised(name: str, text: str, args: Any, state: Any) -> Exception:
     )
 
 
-_READERS |= {"class": _class_of, "raised": lambda parts: _raised(*parts)}
+def _member(parts: list[Any]) -> Any:
+    kind: Any = class_at(parts[0])
+    return kind(parts[1]) if issubclass(kind, Flag) else kind.__members__[parts[1]]
+
+
+_READERS |= {"class": _class_of, "raised": lambda parts: _raised(*parts), "enum": _member}
