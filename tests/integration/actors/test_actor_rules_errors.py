@@ -188,7 +188,7 @@ async def test_an_error_keeps_its_type_arguments_and_attributes(where: str, star
     with pytest.raises(StrangeError) as strange:
         await ref.call(Failing.fail, "strange")
     assert (strange.value.code, strange.value.args) == (7, ("code 7",))
-    assert hasattr(strange.value, "lock") == place.is_here
+    assert not hasattr(strange.value, "lock")
 
 
 async def test_a_remote_error_has_the_remote_traceback_and_names_its_origin(start_node: NodeFactory) -> None:

@@ -71,7 +71,7 @@ async def test_a_remote_payload_is_converted_as_specified_in_both_directions(
 
 async def test_a_local_payload_is_passed_without_copying(start_node: NodeFactory) -> None:
     place = await place_of(start_node, "here")
-    ref = await place.start(Desk(), "desk")
+    ref = await place.home.start(Desk())
     value = object()
     assert await ref.call(Desk.keep, value) is value
 
