@@ -28,6 +28,7 @@ from clusterkit.keyed.fields.sizes import refuse_far_too_large
 from clusterkit.keyed.fields.unknown_fields import UnknownFields
 from clusterkit.values.annotations import codec_of
 from clusterkit.values.hints import class_hints, written_annotations
+from clusterkit.values.payload import LARGEST
 from clusterkit.values.records import is_record, record_of
 
 
@@ -208,8 +209,7 @@ class Schema:
         above a ``maximum``, it may raise `MessageTooLarge` instead. The caller must still check the size of the result.
         """
         values = {name: getattr(actor, name) for name in self._names}
-        if maximum is not None:
-            refuse_far_too_large(values, last, maximum)
+        refuse_far_too_large(values, last, maximum or LARGEST)
         return self._packer.pack(values, unknown, last)
 
     def load(self, actor: Any, packed: bytes, types: Mapping[str, int]) -> Loaded:

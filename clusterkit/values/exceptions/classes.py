@@ -53,8 +53,12 @@ def describe(error: BaseException) -> Description:
     # A value that repeats its own parts may be too large to be ever printed or walked.
     if is_far_too_large(args_of(error)):
         error = MessageTooLarge(f"the arguments of {home_of(type(error))} are too large to be sent")
-    state = {name: object() if is_far_too_large(part) else part for name, part in state_of(error).items()}
-    return Description(error, text_of(error), notes_of(error), state, group_fields(error))
+    return Description(error, text_of(error), notes_of(error), attributes_of(error), group_fields(error))
+
+
+def attributes_of(error: BaseException) -> dict[str, Any]:
+    """Return the attributes of an exception, with an unsendable object in place of any that is far too large."""
+    return {name: object() if is_far_too_large(value) else value for name, value in state_of(error).items()}
 
 
 def group_fields(error: BaseException) -> dict[str, Any]:

@@ -18,9 +18,9 @@ from pathlib import Path, PosixPath, PurePath, PurePosixPath, PureWindowsPath, W
 from typing import Any, Self
 from uuid import UUID  # noqa: TID251 - only the type; no random UUIDs are made
 
-from clusterkit.core.foreign_errors import args_of, is_own_name, state_of, text_of
+from clusterkit.core.foreign_errors import args_of, is_own_name, text_of
 from clusterkit.errors import RemoteError
-from clusterkit.values.exceptions.classes import ITSELF, Description, make, replaced
+from clusterkit.values.exceptions.classes import ITSELF, Description, attributes_of, make, replaced
 from clusterkit.values.loaded_classes import class_at, exception_at, home_of
 from clusterkit.values.message_types import type_of
 from clusterkit.values.payload import decode, encode
@@ -151,11 +151,11 @@ def _tag_parts(value: Any, deeper: int, *, whole: bool, typed: bool) -> Any:
     if isinstance(value, type) and issubclass(value, Exception):
         return ["class", home_of(value, ":")]
     if deeper and isinstance(value, Exception):
-        parts = list(args_of(value)), _typed_state(value) if typed else state_of(value)
+        parts = list(args_of(value)), _typed_state(value) if typed else attributes_of(value)
         tagged = (tag_part(part, whole=not (typed and _is_of_django(value))) for part in parts)
         return ["raised", [home_of(type(value), ":"), text_of(value), *tagged]]
 
-    if whole:
+    if whole or not deeper:  # a value that contains itself must end at its first path, since it may have many
         raise TypeError(f"a {type(value).__qualname__} cannot be sent")
     return ["absent", [str(value)[:_LONGEST], repr(value)[:_LONGEST]]]
 
@@ -200,7 +200,7 @@ def _is_of_django(error: BaseException) -> bool:
 
 def _typed_state(error: Any) -> dict[str, Any]:
     """Return the attributes of an exception for the second form."""
-    state = {name: replaced(value, error, ITSELF) for name, value in state_of(error).items()}
+    state = {name: replaced(value, error, ITSELF) for name, value in attributes_of(error).items()}
     if _is_of_django(error) and not isinstance(state.get("message", ""), str):
         # A lazy translation may choose its plural by `params`, so it is formatted here. Django will format it again.
         state["message"] = error.messages[0].replace("%", "%%" if error.params else "%")

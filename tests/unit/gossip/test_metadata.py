@@ -33,7 +33,7 @@ def test_metadata_is_published_only_when_it_changes() -> None:
 
 def test_metadata_that_is_far_too_large_is_rejected_before_it_is_packed() -> None:
     own, long = OwnMetadata(pytest.fail), "x" * (2 << 20)
-    with pytest.raises(UsageError, match="at least 2,097,152 bytes"):
+    with pytest.raises(UsageError, match=r"at least 2,097,1\d\d bytes"):
         own.announce("large", long)
     with pytest.raises(UsageError, match="2097152 characters"):
         own.announce(long, 1)

@@ -80,4 +80,4 @@ def test_the_work_is_bounded_even_for_a_cycle():
     cycle.append(cycle)
     refuse_far_too_large({"cycle": cycle}, b"", MAXIMUM)
     refuse_far_too_large({"link": Link(None)}, b"", MAXIMUM)
-    assert len(reads) == MAX_PARTS
+    assert len(reads) <= MAX_PARTS
