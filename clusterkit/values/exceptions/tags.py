@@ -20,12 +20,12 @@ from uuid import UUID  # noqa: TID251 - only the type; no random UUIDs are made
 
 from clusterkit.core.foreign_errors import args_of, is_own_name, text_of
 from clusterkit.errors import RemoteError
+from clusterkit.values.codecs.zones import in_zone, zone_text
 from clusterkit.values.exceptions.classes import ITSELF, Description, attributes_of, make, replaced
 from clusterkit.values.loaded_classes import class_at, exception_at, home_of
 from clusterkit.values.message_types import type_of
 from clusterkit.values.payload import decode, encode
 from clusterkit.values.references import Reference
-from clusterkit.values.zones import in_zone, zone_text
 
 _MAX_DEPTH = 16
 _LONGEST = 4_096  # characters of the text that replaces a value that cannot be sent

@@ -410,7 +410,7 @@ REFUSED: list[tuple[Any, Any, str, str]] = [
     (time, time(1, tzinfo=ZoneInfo("Europe/Berlin")), "args[0]", "offset of this time depends on the date"),
     (list[time], [time(1, tzinfo=ZoneInfo("Europe/Berlin"))], "args[0][0]", "offset of this time"),
     (np.ndarray, np.array([{}]), "args[0]", "cannot send a ndarray of object"),
-    (np.ndarray, np.ma.masked_array([1]), "args[0]", "cannot send a MaskedArray of int64"),
+    (np.ndarray, np.ma.masked_array([1]), "args[0]", "a masked array would lose its mask"),
     (np.ndarray, np.zeros(1, "i4,i4"), "args[0]", "cannot send a ndarray"),
     (Temporary, Temporary(1), "args[0]", "Temporary cannot"),
     (Broken, Broken(1), "args[0].fine", "cannot be read: OSError: gone"),
