@@ -71,6 +71,7 @@ def containing_itself():
 
 SHAPES = {
     "lists": (Any, lambda: repeated(lambda part: [part, part], [0])),
+    "fibonacci": (Any, lambda: repeated(lambda part: [part, part[0]], [[]], 55)),
     "tuples": (Any, lambda: repeated(lambda part: (part, part), ())),
     "dicts": (Any, lambda: repeated(lambda part: {"a": part, "b": part, "c": 0}, {})),
     "subclass": (Any, lambda: repeated(lambda part: Rows([part, part]), [])),
