@@ -8,7 +8,7 @@ Rules:
 
 - All fields are sent, including those with ``init=False``. The receiver builds the object without ``__init__`` and
   ``__setattr__``: it sets the fields and then runs ``__post_init__``, which may reject the object by raising, but
-  cannot change a field that was sent (`clusterkit.values.loader`).
+  cannot change a field that was sent (`clusterkit.values.codecs.loader`).
 - A missing field gets its default, if it has one. An unknown field is rejected unless it is None. So you can add
   ``new: int | None = None`` while some nodes still run the old code, and an old node rejects a message that it would
   misunderstand.
@@ -34,9 +34,9 @@ from clusterkit.errors import ConfigError
 from clusterkit.introspection.libraries import is_init_var
 from clusterkit.values.annotations import codec_of, compile_annotation
 from clusterkit.values.codecs.base import Codec, all_parts
+from clusterkit.values.codecs.loader import load_object
 from clusterkit.values.field_checks import Check, Mismatch, shown, summary
 from clusterkit.values.loaded_classes import home_of, is_unimported
-from clusterkit.values.loader import load_object
 from clusterkit.values.records import MESSAGE_MARK, DataclassRecord
 from clusterkit.values.references import NODE_ID_NAME, STORING, ReferenceCodec
 

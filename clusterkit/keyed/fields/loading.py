@@ -1,7 +1,7 @@
 """Builds the values of an actor's fields from their saved trees (`clusterkit.keyed.fields.saved_values`). This is pure.
 
 The fields of nested dataclasses and pydantic models follow the same rules as the actor's own fields
-(`clusterkit.keyed.fields.restoring`). They are built like all objects, by `clusterkit.values.loader`.
+(`clusterkit.keyed.fields.restoring`). They are built like all objects, by `clusterkit.values.codecs.loader`.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -14,11 +14,11 @@ from clusterkit.keyed.fields.tuple_order import TupleOrder
 from clusterkit.keyed.fields.unknown_fields import UnknownFields
 from clusterkit.values.checksums import field_hints, is_moved, shape_of, text_of_hint
 from clusterkit.values.codecs.base import PLAIN, SCALARS, Codec, SavedMessage, Tagged, convert_at
+from clusterkit.values.codecs.loader import Build, load_object
 from clusterkit.values.codecs.objects import ModelCodec, ObjectCodec, registered_as
 from clusterkit.values.codecs.singles import PlainCodec
 from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.loaded_classes import class_at
-from clusterkit.values.loader import Build, load_object
 from clusterkit.values.message_types import find_type
 from clusterkit.values.records import record_of
 from clusterkit.values.stored import check_fit, follow_moves, tag_of
