@@ -31,6 +31,9 @@ that reads stored data is not listed, because it stays.
 ``unmarked handshake``
     The handshake of 0.12 does not carry the release, so a member asks such a peer with ``ping``. Afterwards a node
     that names no release can be refused in the handshake, once the member among the examples names one.
+``untyped commands``
+    0.12 takes neither ``is_text`` nor ``convert``, so the command line or the gateway reads the arguments without
+    annotations.
 ``waits fields``
     0.12 sends the waits of late messages only if it sees ``takes_waits`` or `WITH_WAITS`. Between a client and a
     member, these also tell 0.12 from older releases. Afterwards the release in the handshake can do that.

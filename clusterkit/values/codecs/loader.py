@@ -7,9 +7,10 @@ convert only the fields that are missing or have another type.
 """
 
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import copy
+from functools import lru_cache
 from typing import Any
 
 from clusterkit.values.codecs.base import PLAIN, SCALARS, Codec, SavedMessage, Tagged
@@ -17,6 +18,7 @@ from clusterkit.values.hints import is_typed_dict, required_keys
 from clusterkit.values.records import KEEPING, Record, is_record, record_of
 
 Build = Callable[[dict[str, Any]], Any]
+_Content = tuple[Any, Any, Record | None]  # a mutable part, a shallow copy of its content, and its record if it has one
 _SEQUENCES = (list, tuple)
 
 
@@ -29,20 +31,22 @@ def load_object(
     """
     if not record.has_hooks:
         return build(values)
-    keeps_keys = KEEPING.get() is not None and record.keeps_unknown
-    sent = {name: value for name, value in values.items() if _fits(trees[name], codecs.get(name, PLAIN))}
-    contents = [content for name, value in sent.items() for content in _contents(value, trees[name])]
+    contents: list[_Content] = []
+    for name, value in values.items():
+        if type(value) not in SCALARS and _fits(trees[name], codecs.get(name, PLAIN)):
+            _remember(value, trees[name], contents)
 
     made = build(dict(values))  # a validator may change its input
 
-    for part, content in contents:
-        _put_back(part, content)
+    for part, content, its_record in contents:
+        _put_back(part, content, its_record)
     for name, now in record.peek(made).items() if isinstance(made, record.kind) else ():
-        if name in sent:
-            if not _is_converted(now, sent[name]):
-                record.replace(made, name, sent[name])
-        elif name in values and keeps_keys and _is_part(now, values[name]):
-            record.replace(made, name, values[name])  # pydantic has only dropped the unknown keys of typed dicts
+        if (sent := values.get(name, now)) is now or _is_converted(now, sent):
+            continue
+        if _fits(trees[name], codecs.get(name, PLAIN)):
+            record.replace(made, name, sent)
+        elif KEEPING.get() is not None and record.keeps_unknown and _is_part(now, sent):
+            record.replace(made, name, sent)  # pydantic has only dropped the unknown keys of typed dicts
     return made
 
 
@@ -61,25 +65,30 @@ def _fits_choice(tree: Any, codec: Codec) -> bool:
     return not codec.parts or all(_fits(part, inner) for _, part, inner in codec.children(tree) or ())
 
 
-def _contents(value: Any, tree: Any) -> Iterator[tuple[Any, Any]]:
-    """Yield each mutable part of a value with a shallow copy of its content. An object has only its sent fields."""
-    if type(value) in SCALARS:
-        return
+@lru_cache(maxsize=1024)
+def _record_or_none(kind: type) -> Record | None:
+    return record_of(kind) if is_record(kind) else None
+
+
+def _remember(value: Any, tree: Any, contents: list[_Content]) -> None:
+    """Add the mutable parts of a value to ``contents``. The content of an object has only the fields that were sent."""
     if isinstance(tree, Tagged):
         tree = tree.value[1] if tree.tag == "map" else tree.value
-
-    if is_record(type(value)):
-        fields = record_of(type(value)).peek(value)
+    kind: Any = type(value)
+    if (record := _record_or_none(kind)) is not None:
+        fields = record.peek(value)
         trees = tree if type(tree) is dict else fields
-        yield value, (fields := {name: part for name, part in fields.items() if name in trees})
-        for name, part in fields.items():
-            yield from _contents(part, trees[name])
-    elif isinstance(value, (list, dict, set, bytearray, _array_class())):
-        yield value, copy(value)
+        contents.append((value, fields := {name: part for name, part in fields.items() if name in trees}, record))
+        parts, inner_trees = fields.values(), map(trees.get, fields)
+    else:
+        if isinstance(value, list | dict | set | bytearray) or isinstance(value, _array_class()):
+            contents.append((value, copy(value), None))
+        parts = _elements(value)
+        inner_trees = _elements(tree) or parts
 
-    if not SCALARS.issuperset(map(type, elements := _elements(value))):
-        for element, inner in zip(elements, _elements(tree) or elements, strict=False):
-            yield from _contents(element, inner)
+    for part, inner in zip(parts, inner_trees, strict=False) if not SCALARS.issuperset(map(type, parts)) else ():
+        if type(part) not in SCALARS:
+            _remember(part, inner, contents)
 
 
 def _array_class() -> Any:
@@ -92,9 +101,8 @@ def _elements(value: Any) -> Any:
     return value if isinstance(value, _SEQUENCES) else ()
 
 
-def _put_back(part: Any, content: Any) -> None:
-    if is_record(type(part)):
-        record = record_of(type(part))
+def _put_back(part: Any, content: Any, record: Record | None) -> None:
+    if record is not None:
         for name, now in record.peek(part).items():
             if content.get(name, now) is not now:
                 record.replace(part, name, content[name])

@@ -1,6 +1,7 @@
 """Compares values strictly, and says what readers without the type get. It follows docs/reference/types.md."""
 
 import dataclasses
+from collections import defaultdict
 from collections.abc import Sequence
 from datetime import date, datetime, time, timedelta
 from enum import Enum, Flag
@@ -14,17 +15,20 @@ from tests.integration.values.matrix.rows import Click, Money, Moved
 
 
 def shape(value):
-    """Describe a value with the class of each part, since `==` takes 1 for 1.0, and a string for an enum's member."""
+    """Describe a value with the class of each part, and with what else `==` ignores: zones, folds and factories."""
     if isinstance(value, BaseModel):
         inside = shape(dict(value))
     elif dataclasses.is_dataclass(value):
         inside = shape({part.name: getattr(value, part.name) for part in dataclasses.fields(value)})
     elif isinstance(value, dict):
         inside = ",".join(sorted(f"{shape(key)}:{shape(part)}" for key, part in value.items()))
+        inside += f";{value.default_factory}" if isinstance(value, defaultdict) else ""
     elif isinstance(value, list | tuple | set | frozenset):
         inside = ",".join((list if isinstance(value, Sequence) else sorted)(map(shape, value)))
+    elif isinstance(value, datetime | time):
+        inside = f"{value.isoformat()},{getattr(value.tzinfo, 'key', None)},{value.tzname()},{value.fold}"
     else:
-        return value.isoformat() if isinstance(value, datetime) else repr(value)
+        return repr(value)
     return f"{type(value).__name__}({inside})"
 
 
