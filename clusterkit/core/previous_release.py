@@ -7,6 +7,9 @@ that reads stored data is not listed, because it stays.
 ``alarm witness``
     Without a database, a starting holder of 0.12 reads all alarms again unless another one answers
     ``is_watching_alarms``. The handler can go.
+``aware datetimes``
+    0.12 does not know pydantic's ``AwareDatetime``, so while a peer runs it, such a value keeps its zone only as a
+    field. `has_previous_peer` exists for that.
 ``can spread``
     A Transfer of 0.12 refuses to spread a worker unless its host's record has ``can_spread``.
 ``checks field``
@@ -39,10 +42,20 @@ that reads stored data is not listed, because it stays.
     member, these also tell 0.12 from older releases. Afterwards the release in the handshake can do that.
 """
 
+from typing import Any
+from weakref import WeakSet
+
 from clusterkit.core.text import version_numbers
 
 OLDEST = "0.12"
 """The oldest release whose members may be in one ring with this one."""
+ALL_LINKS: WeakSet[Any] = WeakSet()
+"""The `Links` of this process's nodes and clients."""
+
+
+def has_previous_peer() -> bool:
+    """Return whether a node or a client of this process has a peer that runs the previous release."""
+    return any(links.has_previous_peer() for links in ALL_LINKS)
 
 
 def why_too_old(name: str, version: str) -> str:

@@ -6,12 +6,12 @@ with one line of code, so such a local message is packed like a remote one, with
 
 from typing import Any
 
-from clusterkit.errors import MessageTooLarge
+from clusterkit.errors import MessageTooLarge, UnsupportedPayload
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.endpoint import Endpoint
 from clusterkit.kernel.request import CALL, CAST, INFO, LargeRequest, Request
 from clusterkit.values.payload import encode_wide
-from clusterkit.values.signatures import Signature
+from clusterkit.values.signatures import LazyCodec, Signature
 from clusterkit.wire.channel import OVERHEAD
 from clusterkit.wire.messages import Op
 from clusterkit.wire.pieces import LargeMessage
@@ -28,10 +28,10 @@ def pack_request(endpoint: Endpoint, address: Address, request: Request, signatu
     maximum = endpoint.max_message
     request.packed = True
     if request.kind == INFO:
-        request.args, request.kwargs = encode_wide(args[0], "info", None, maximum), None
+        request.args, request.kwargs = _encode(args[0], "info", None, maximum), None
     else:
-        request.args = encode_wide(args, "args", signature.arguments, maximum)
-        request.kwargs = encode_wide(kwargs, "kwargs", signature.named, maximum) if kwargs else None
+        request.args = _encode(args, "args", signature.arguments, maximum)
+        request.kwargs = _encode(kwargs, "kwargs", signature.named, maximum) if kwargs else None
     if request.packed_size < _SHORT:
         return
 
@@ -47,11 +47,19 @@ def pack_request(endpoint: Endpoint, address: Address, request: Request, signatu
 
 def pack_result(endpoint: Endpoint, request: Request, value: Any) -> bytes:
     """Pack the reply to a local call. Raises `UnsupportedPayload` and `MessageTooLarge`."""
-    payload = encode_wide(value, "reply", request.result, endpoint.max_message)
+    payload = _encode(value, "reply", request.result, endpoint.max_message)
     size = 0 if len(payload) < _SHORT else LargeMessage((int(Op.REPLY), _WIDEST_CALL_NUMBER, payload)).size
     if size > endpoint.max_message:
         raise _too_large(endpoint, f"a reply of {size} bytes", "reply")
     return payload
+
+
+def _encode(value: Any, root: str, codec: LazyCodec | None, maximum: int) -> bytes:
+    try:
+        return encode_wide(value, root, codec, maximum)
+    except UnsupportedPayload as error:
+        error.add_note("To pass the object itself to an actor on this node, use node.ref without on=.")
+        raise
 
 
 def _too_large(endpoint: Endpoint, what: str, target: str) -> MessageTooLarge:

@@ -42,7 +42,7 @@ from clusterkit.values.codecs.containers import (
     UnionCodec,
 )
 from clusterkit.values.codecs.objects import DataclassCodec, MessageCodec, ModelCodec, registered_codec
-from clusterkit.values.codecs.singles import EnumCodec, PlainCodec, value_codec
+from clusterkit.values.codecs.singles import EnumCodec, ModelDatetimeCodec, PlainCodec, value_codec
 from clusterkit.values.field_checks import CONTAINER_CHECKS, Check, MakeCheck, class_check, literal_check, union_check
 from clusterkit.values.hints import V, class_hints, is_alias, is_named_tuple, is_typed_dict, written_annotations
 from clusterkit.values.records import MESSAGE_MARK, DataclassRecord, ModelRecord, is_buildable, is_model
@@ -173,6 +173,8 @@ class _Compiler:
         if (container := self._container(annotation, kind, args)) is not None:
             return container
         codec = registered_codec(kind) or value_codec(kind) or self._object(kind, args)
+        if isinstance(codec, ModelDatetimeCodec):  # its values are ordinary datetimes
+            return Compiled(codec.kind, codec)
         has_unchecked_arguments = issubclass(kind, Reference) or kind is DottedVersionVectorSet
         return Compiled(kind if has_unchecked_arguments or annotation is None else annotation, codec)
 

@@ -2,14 +2,15 @@
 
 Nothing says which parameters such a decorator fills. With ``(conn, place, tags)`` and two arguments, these may be for
 ``conn`` and ``place``, or for ``place`` and ``tags``. We need not know: the sender finds an annotation under which an
-argument arrives as it was sent. If that belongs to a later parameter, it tells the receiver so.
+argument arrives as it was sent. If that belongs to a later parameter, it tells the receiver so. It looks for one only
+if a required parameter is left over, or if some argument does not suit the parameter at its own position.
 """
 
 from functools import cached_property, partial
 from typing import Any
 
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.values.codecs.base import PLAIN, Tagged, convert_at
+from clusterkit.values.codecs.base import PLAIN, SCALARS, Tagged, convert_at
 from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.payload import PayloadError, decode, encode_wide
 from clusterkit.values.signatures import ArgumentsCodec, LazyCodec
@@ -22,6 +23,7 @@ class DecoratedArguments(ArgumentsCodec):
     """Positional arguments, each of which may be meant for a later parameter if there are fewer than parameters."""
 
     packs = True
+    _counts_required = True
 
     @cached_property
     def _alone(self) -> list[LazyCodec]:
@@ -29,8 +31,19 @@ class DecoratedArguments(ArgumentsCodec):
 
     def pack(self, value: Any) -> Any:
         """Pack each argument by the first annotation that keeps its classes, or else by that of its own position."""
+        packed = super().pack(value)
+        is_short = self._counts_required and any(one.default is one.empty for one in self.parameters[len(value) :])
+        if not is_short and all(map(self._may_be_own, range(len(value)), value, packed)):
+            return packed
         spare = len(self.parts) - len(value) - (self.parts[-1] is PLAIN)
         return [convert_at(index, partial(self._pack_at, index, spare), item) for index, item in enumerate(value)]
+
+    def _may_be_own(self, index: int, item: Any, packed: Any) -> bool:
+        """Return whether the parameter at an argument's own position takes it. Only a doubtful one is sent on trial."""
+        if (codec := self.codec_at(index)) is PLAIN:
+            return type(item) in SCALARS or self._keeps(index, item)
+        outline = list(packed) if isinstance(packed, tuple) else packed
+        return codec.matches_shallowly(outline) or self._keeps(index, item)
 
     def _pack_at(self, index: int, spare: int, item: Any) -> Any:
         later = [at for at in range(index + 1, index + spare + 1) if self.parts[at] is not PLAIN]
@@ -64,6 +77,8 @@ class DecoratedArguments(ArgumentsCodec):
 
 class StoredArguments(DecoratedArguments):
     """The arguments of a job. They are checked and bound by their positions, so none may be for a later parameter."""
+
+    _counts_required = False  # binding has shown that the others are given by name
 
     def _pack_later(self, at: int, item: Any) -> Tagged:  # noqa: ARG002 - it refuses
         raise Mismatch(f"this has the type of the later parameter {self.name_at(at)}{SUPPLIED}")

@@ -87,8 +87,8 @@ class KeptFields:
 class StoredFields(KeptFields):
     """The unknown fields in a value of a typed store. Its writer may hold another copy of the value than was read here.
 
-    So an element of a list or set is also recognized by its fields. If it has left while an unrecognized object of its
-    class has come, nothing says whether it was changed or replaced, and the write is refused.
+    So an object is first recognized by its fields. If one has left while an unrecognized object of its class has come,
+    nothing says whether it was changed or replaced, and the write is refused.
     """
 
     refusal: Mismatch | None = None
@@ -96,20 +96,22 @@ class StoredFields(KeptFields):
 
     def _pass_on(self, gone: dict[int, KeptObject], arrivals: list[tuple[Any, Place]]) -> None:
         """Raises `Mismatch` instead of losing a field that has data."""
+        left = [(number, place) for number, (_, place) in self._present.items() if number in gone]
+        for counts_place in (True, False) if arrivals else ():
+            equal: dict[Any, list[int]] = {}
+            for number, place in reversed([pair for pair in left if pair[0] in gone]):
+                equal.setdefault((_fields_text(gone[number].owner), counts_place and place), []).append(number)
+            keys = [(one, (_fields_text(one), counts_place and at)) for one, at in arrivals if not self.extras_of(one)]
+            self._inherit(gone, [(owner, equal[key].pop()) for owner, key in keys if equal.get(key)])
         super()._pass_on(gone, arrivals)
-        left = [number for number, (_, place) in self._present.items() if number in gone and place is None]
-        new = [owner for owner, _ in arrivals if left and id(owner) not in self._objects]
-        by_fields: dict[str, list[int]] = {}
-        for number in reversed(left) if new else ():
-            by_fields.setdefault(_fields_text(gone[number].owner), []).append(number)
-        self._inherit(gone, [(owner, same.pop()) for owner in new if (same := by_fields.get(_fields_text(owner)))])
 
-        strangers = {type(owner) for owner in new if id(owner) not in self._objects}
-        for kept in (gone[number] for number in left if number in gone):
+        strangers = {type(owner) for owner, _ in arrivals if id(owner) not in self._objects}
+        for kept in (gone[number] for number, _ in left if number in gone):
             if type(kept.owner) in strangers and (names := kept.extras.with_data):
                 raise Mismatch(
-                    f"{type(kept.owner).__qualname__} has no field {shown(names[0])} on this node, and an element with"
-                    " that field was replaced: change the element that you have read, or upgrade this node"
+                    f"{type(kept.owner).__qualname__} has no field {shown(names[0])} on this node, and an object with it"
+                    " was replaced: change the object that you have read. To drop the field, put without a version,"
+                    ' or declare extra="ignore" on a model'
                 )
 
 

@@ -74,9 +74,11 @@ class Comparison:
             self._lose("will be loaded with another value")
         elif is_record(kind):
             return self._object(value, loaded)
-        elif isinstance(value, datetime | time):
-            return self._moment(value, loaded)
-        return None
+        return (
+            self._moment(value, loaded)
+            if isinstance(loaded, datetime | time) and isinstance(value, type(loaded))
+            else None
+        )
 
     def _lose(self, what: str) -> None:
         steps = (step if type(step) is _Attribute else f"[{_shown_key(step)}]" for step in self._path)

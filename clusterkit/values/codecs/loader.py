@@ -4,22 +4,37 @@ Validators and ``__post_init__`` run again, because they may refuse the object, 
 attributes that are not fields. But they have already processed the sender's object, so whatever they change in a field
 that arrived with its annotated type is undone, also inside the field's lists, dicts and objects. They therefore
 convert only the fields that are missing or have another type.
+
+To restore what does not travel is no change: the class of a container, the zone of a datetime, or a shared object.
 """
 
 import sys
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import copy
+from datetime import UTC, datetime, timezone
 from functools import lru_cache
-from typing import Any
+from operator import is_
+from typing import Any, NamedTuple
 
-from clusterkit.values.codecs.base import PLAIN, SCALARS, Codec, SavedMessage, Tagged
-from clusterkit.values.hints import is_typed_dict, required_keys
+from clusterkit.values.codecs.base import PLAIN, REGISTERED, SCALARS, Codec, Tagged
+from clusterkit.values.codecs.containers import fits_exactly
 from clusterkit.values.records import KEEPING, Record, is_record, record_of
 
 Build = Callable[[dict[str, Any]], Any]
-_Content = tuple[Any, Any, Record | None]  # a mutable part, a shallow copy of its content, and its record if it has one
 _SEQUENCES = (list, tuple)
+_DICTS = (dict, OrderedDict, Counter, defaultdict)
+_MUTABLE = frozenset({list, set, bytearray, *_DICTS})
+
+
+class _Before(NamedTuple):
+    """A mutable part of the value of ``field``, and a shallow copy of its content before the validators ran."""
+
+    field: str
+    part: Any
+    content: Any
+    record: Record | None = None
 
 
 def load_object(
@@ -31,64 +46,69 @@ def load_object(
     """
     if not record.has_hooks:
         return build(values)
-    contents: list[_Content] = []
+    parts: list[_Before] = []
     for name, value in values.items():
-        if type(value) not in SCALARS and _fits(trees[name], codecs.get(name, PLAIN)):
-            _remember(value, trees[name], contents)
+        if type(value) not in SCALARS:
+            _remember(name, value, trees[name], parts)
 
     made = build(dict(values))  # a validator may change its input
 
-    for part, content, its_record in contents:
-        _put_back(part, content, its_record)
+    fits: dict[str, bool] = {}  # a field's type is checked only if the field has changed
+
+    def is_kept(name: str) -> bool:
+        if name not in fits:
+            fits[name] = name not in record.derived and fits_exactly(trees[name], codecs.get(name, PLAIN))
+        return fits[name]
+
+    if parts:
+        _undo_in_place(parts, is_kept)
     for name, now in record.peek(made).items() if isinstance(made, record.kind) else ():
-        if (sent := values.get(name, now)) is now or _is_converted(now, sent):
+        if name not in values or _is_same(now, values[name]):
             continue
-        if _fits(trees[name], codecs.get(name, PLAIN)):
-            record.replace(made, name, sent)
-        elif KEEPING.get() is not None and record.keeps_unknown and _is_part(now, sent):
-            record.replace(made, name, sent)  # pydantic has only dropped the unknown keys of typed dicts
+        if is_kept(name) or (KEEPING.get() is not None and record.keeps_unknown and _is_part(now, values[name])):
+            record.replace(made, name, values[name])  # for a store, also the unknown keys of typed dicts
     return made
 
 
-def _fits(tree: Any, codec: Codec) -> bool:
-    """Return whether a value arrived with the annotated type. The fields of an object have their own loading."""
-    if type(tree) in SCALARS and not codec.parts:
-        return codec.matches(tree) and (not codec.literals or tree in codec.literals)
-    return type(tree) is SavedMessage or any(_fits_choice(tree, choice) for choice in codec.choices(tree))
-
-
-def _fits_choice(tree: Any, codec: Codec) -> bool:
-    if not codec.matches_shallowly(tree) or (codec.literals and tree not in codec.literals):
-        return False
-    if is_typed_dict(kind := getattr(codec, "kind", None)) and not required_keys(kind) <= tree.keys():
-        return False
-    return not codec.parts or all(_fits(part, inner) for _, part, inner in codec.children(tree) or ())
+def _undo_in_place(parts: list[_Before], is_kept: Callable[[str], bool]) -> None:
+    """Give the parts their content back. Objects come first, so that containers are compared by restored elements."""
+    for field, part, content, record in parts:
+        if record is not None:
+            for name, now in record.peek(part).items():
+                if name in content and not _is_same(now, content[name]) and is_kept(field):
+                    record.replace(part, name, content[name])
+    for field, part, content, record in reversed(parts):
+        if record is None and not _is_same(part, content) and is_kept(field):
+            _refill(part, content)
 
 
 @lru_cache(maxsize=1024)
-def _record_or_none(kind: type) -> Record | None:
-    return record_of(kind) if is_record(kind) else None
+def _record_of(kind: Any) -> Record | None:
+    """Return the record of a class, unless the program builds its objects itself, and so may share them."""
+    return record_of(kind) if is_record(kind) and REGISTERED.keys().isdisjoint(kind.__mro__) else None
 
 
-def _remember(value: Any, tree: Any, contents: list[_Content]) -> None:
-    """Add the mutable parts of a value to ``contents``. The content of an object has only the fields that were sent."""
+def _remember(field: str, value: Any, tree: Any, parts: list[_Before]) -> None:
+    """Add the mutable parts of a value to ``parts``. The content of an object has only the fields that were sent."""
     if isinstance(tree, Tagged):
         tree = tree.value[1] if tree.tag == "map" else tree.value
     kind: Any = type(value)
-    if (record := _record_or_none(kind)) is not None:
+    if (record := _record_of(kind)) is not None:
         fields = record.peek(value)
         trees = tree if type(tree) is dict else fields
-        contents.append((value, fields := {name: part for name, part in fields.items() if name in trees}, record))
-        parts, inner_trees = fields.values(), map(trees.get, fields)
+        fields = {name: part for name, part in fields.items() if name in trees and name not in record.derived}
+        parts.append(_Before(field, value, fields, record))
+        elements, inner_trees = fields.values(), map(trees.get, fields)
     else:
-        if isinstance(value, list | dict | set | bytearray) or isinstance(value, _array_class()):
-            contents.append((value, copy(value), None))
-        parts = _elements(value)
-        inner_trees = _elements(tree) or parts
+        if kind in _MUTABLE or isinstance(value, _array_class()):
+            parts.append(_Before(field, value, copy(value)))
+        elements = _elements(value)
+        inner_trees = _elements(tree) or elements
 
-    for part, inner in zip(parts, inner_trees, strict=False) if not SCALARS.issuperset(map(type, parts)) else ():
-        if type(part) not in SCALARS:
-            _remember(part, inner, contents)
+    if not SCALARS.issuperset(map(type, elements)):
+        for element, inner in zip(elements, inner_trees, strict=False):
+            if type(inner) not in SCALARS:
+                _remember(field, element, inner, parts)
 
 
 def _array_class() -> Any:
@@ -96,34 +116,35 @@ def _array_class() -> Any:
 
 
 def _elements(value: Any) -> Any:
-    if isinstance(value, dict):
+    if type(value) in _DICTS:
         return value.values()
     return value if isinstance(value, _SEQUENCES) else ()
 
 
-def _put_back(part: Any, content: Any, record: Record | None) -> None:
-    if record is not None:
-        for name, now in record.peek(part).items():
-            if content.get(name, now) is not now:
-                record.replace(part, name, content[name])
-    elif isinstance(part, dict | set):
+def _refill(part: Any, content: Any) -> None:
+    if isinstance(part, dict | set):
         part.clear()
         part.update(content)
     else:
-        with suppress(ValueError, IndexError):  # an array that is now read-only, or has no dimension
-            part[:] = content
+        with suppress(ValueError):  # an array that is now read-only
+            part[slice(None) if isinstance(part, list | bytearray) else ...] = content
 
 
-def _is_converted(now: Any, sent: Any) -> bool:
-    """Return whether ``now`` is the sent value, perhaps with classes that do not travel, as a tuple for `Sequence`."""
+def _is_same(now: Any, sent: Any) -> bool:
+    """Return whether ``now`` is the sent value, perhaps with something that does not travel."""
     if now is sent:
         return True
-    if isinstance(now, (*_SEQUENCES, _array_class())) and isinstance(sent, _SEQUENCES):
-        return len(now) == len(sent) and all(map(_is_converted, now, sent))
-    if isinstance(now, Mapping) and isinstance(sent, Mapping):
-        return _is_converted([*now.items()], [*sent.items()])
+    if isinstance(sent, _SEQUENCES) and isinstance(now, (*_SEQUENCES, _array_class())):
+        return len(now) == len(sent) and (all(map(is_, now, sent)) or all(map(_is_same, now, sent)))
+    if isinstance(sent, dict) and isinstance(now, Mapping):
+        return _is_same([*now], [*sent]) and _is_same([*now.values()], [*sent.values()])
     with suppress(Exception):  # `==` is the user's code
-        return bool(now == sent) and (type(now) is not type(sent) or repr(now) == repr(sent))
+        # A datetime without an annotation arrives in UTC, and one in a zone without a key has only its offset.
+        if isinstance(sent, datetime) and type(sent.tzinfo) is timezone and now.tzinfo != sent.tzinfo:
+            return not now - sent and (sent.tzinfo is UTC or now.utcoffset() == sent.utcoffset())
+        if type(now) is not type(sent) or isinstance(now, set | frozenset):
+            return bool(now == sent)
+        return bool(now == sent) and repr(now) == repr(sent)  # equal decimals may have other digits
     return False
 
 
@@ -133,4 +154,4 @@ def _is_part(now: Any, sent: Any) -> bool:
         return all(key in sent and _is_part(part, sent[key]) for key, part in now.items())
     if type(now) is type(sent) and type(now) in _SEQUENCES:
         return len(now) == len(sent) and all(map(_is_part, now, sent))
-    return type(now) is type(sent) and _is_converted(now, sent)
+    return type(now) is type(sent) and _is_same(now, sent)

@@ -11,7 +11,9 @@ A datetime in UTC needs neither. If the reader's rules for a zone differ from th
 """
 
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import UTC, datetime, time, timedelta, timezone
+from functools import lru_cache
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -37,7 +39,15 @@ def zone_text(moment: datetime | time) -> str:
     if type(zone) is timezone and zone is not UTC and (name := zone_name(moment)):
         return f"{moment.fold},={name}"
     key = getattr(zone, "zone", None) if type(zone).__module__.startswith("pytz.") else None  # not `pytz.utc`
-    return f"{moment.fold},{(zone.key if isinstance(zone, ZoneInfo) else key) or ''}"
+    return f"{moment.fold},{_known(zone.key if isinstance(zone, ZoneInfo) else key)}"
+
+
+@lru_cache(maxsize=1024)
+def _known(key: str | None) -> str:
+    """Return a key unless it names no zone here, as the key of a `ZoneInfo` that was read from a file may."""
+    with suppress(KeyError, ValueError, OSError):
+        return key if key and ZoneInfo(key) else ""
+    return ""
 
 
 def find_zone(key: str) -> ZoneInfo:

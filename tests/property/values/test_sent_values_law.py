@@ -14,6 +14,8 @@ from hypothesis import strategies as st
 
 from clusterkit import NotSaved, connect
 from clusterkit.testing import SimCluster, SimulationLoop, sim_cluster
+from clusterkit.values.field_checks import Mismatch
+from clusterkit.values.signatures import ArgumentsCodec
 from tests.integration.values.matrix.forms import shape
 from tests.property.values.sent_programs import Program, programs
 from tests.property.values.sent_ways import HOST, OTHER, WAYS, Trip, error_attribute
@@ -121,6 +123,17 @@ def test_a_value_arrives_as_it_was_sent(capability, seed):
 
     with open_cluster(seed) as cluster:
         check()
+
+
+@pytest.mark.slow
+def test_the_law_fails_if_nothing_gets_done(plants):
+    def refuse(*_):
+        raise Mismatch("it is refused")
+
+    plants.setattr(ArgumentsCodec, "pack", refuse)
+    with open_cluster(0) as cluster:
+        program = Program("Decimal", "Decimal(1)")
+        plants.find("is not delivered", lambda _: cluster.run(cluster.violations("messages", program, PLACES[0])), [0])
 
 
 def test_rare_values_arrive_as_they_were_sent():

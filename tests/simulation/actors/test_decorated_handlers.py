@@ -116,3 +116,11 @@ def test_a_job_follows_the_signature_of_its_decorator_or_asks_for_one() -> None:
     for args in ([(1, 2)], [(1, 2), [3, 4]]):
         with pytest.raises((TypeError, UnsupportedPayload), match="__signature__"):
             kind.pack_arguments(args, {})
+
+
+def test_a_decorator_that_supplies_nothing_leaves_each_argument_to_its_own_annotation() -> None:
+    @supplying()
+    def resize(paths: list[str], size: tuple[int, ...] = ()): ...
+
+    kind = job_type(job(resize))
+    assert kind.unpack_arguments(*kind.pack_arguments([("a", "b")], {})) == ([["a", "b"]], {})

@@ -1,5 +1,6 @@
 """A program whose classes lack a stored field keeps that field when it updates the value, or puts it with a version."""
 
+import asyncio
 import pickle
 from dataclasses import make_dataclass, replace
 from datetime import datetime
@@ -172,3 +173,37 @@ def test_an_update_that_returns_none_for_a_list_writes_nothing(is_local):
             return await store.get_many(["cart", "name"])
 
     assert simulate(main, seed=1) == {"cart": ["pear"], "name": None}
+
+
+async def seats_of_two_versions(sim):
+    new, old = create_model("Seat", name=str, card=str), create_model("Seat", name=str)
+    newer = sim["a"].store("seats", type=dict[str, new])
+    await newer.put("7", {"owner": new(name="A", card="a"), "guest": new(name="B", card="b")})
+    return newer, sim["a"].store("seats", type=dict[str, old])
+
+
+@each_way
+def test_fields_follow_their_objects_to_other_keys_or_the_write_is_refused(way):
+    async def main():
+        async with SimCluster(1) as sim:
+            newer, older = await seats_of_two_versions(sim)
+            await write(older, way, lambda seats: {"owner": seats["guest"], "guest": seats["owner"]})
+            with pytest.raises(ValueUnreadable, match="'card'"):
+                await write(older, way, lambda seats: {"boss": seats["owner"].model_copy(update={"name": "C"})})
+            return await newer.get("7")
+
+    assert {key: seat.card for key, seat in simulate(main, seed=1).items()} == {"owner": "b", "guest": "a"}
+
+
+def test_a_put_that_reads_first_writes_the_value_as_it_was_given():
+    async def main():
+        async with SimCluster(1) as sim:
+            newer, older = await seats_of_two_versions(sim)
+            item = await older.item("7")
+            put = asyncio.create_task(older.put("7", item.value, version=str(item.version)))
+            await asyncio.sleep(0)
+            item.value.clear()
+            await put
+            return await newer.get("7")
+
+    assert simulate(main, seed=1).keys() == {"owner", "guest"}

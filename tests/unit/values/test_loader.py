@@ -2,16 +2,18 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, datetime
 from decimal import Decimal
 from itertools import count
 from typing import Annotated, Any, Literal
+from zoneinfo import ZoneInfo
 
 import numpy as np
 import pytest
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, RootModel, create_model, model_validator
 from typing_extensions import TypedDict
 
-from clusterkit import ValueUnreadable, message
+from clusterkit import ValueUnreadable, message, register_type
 from clusterkit.store.limits import pack, unpack
 from clusterkit.values.annotations import codec_of
 from clusterkit.values.payload import decode, encode
@@ -187,3 +189,63 @@ def test_a_missing_field_is_filled_in_also_by_the_enclosing_object():
 
 def test_plain_data_is_converted_like_json():
     assert unpack(pack({"cents": 100}), kind=value_type_of(Taxed)).cents == 120
+
+
+BERLIN = ZoneInfo("Europe/Berlin")
+
+
+@dataclass
+class Sale:
+    at: datetime
+    details: dict[str, Any]
+
+    def __post_init__(self):
+        self.at, self.details["at"] = self.at.astimezone(BERLIN), self.details["at"].astimezone(BERLIN)
+
+
+def test_post_init_may_restore_a_zone_that_did_not_travel():
+    now = datetime(2027, 1, 1, tzinfo=UTC)
+    sale = Sale(now, {"at": now})
+    sale.at = now  # as 0.12.0 has stored it
+    made = read(sale)
+    assert (made.at.tzinfo, made.details["at"].tzinfo) == (BERLIN, BERLIN)
+
+
+@dataclass
+class Stock:
+    lines: list[Line]
+    by_cents: dict[int, Line]
+    _hash: int = field(init=False, compare=False)
+
+    def __post_init__(self):
+        self.by_cents.update((line.cents, line) for line in self.lines)
+        self._hash = next(NUMBERS)
+
+
+def test_post_init_may_share_equal_objects_and_renew_a_private_field():
+    made = read(stock := Stock([Line(1)], {}))
+    assert made.by_cents[1] is made.lines[0]
+    assert made._hash > stock._hash
+
+
+@dataclass
+class Tenant:
+    visits: list[int]
+
+
+TENANT = Tenant([])
+register_type(Tenant, pack=lambda _: "acme", unpack=lambda _: TENANT)
+
+
+@dataclass
+class Visit:
+    tenant: Tenant
+
+    def __post_init__(self):
+        self.tenant.visits.append(1)
+
+
+def test_a_change_to_a_registered_object_is_not_undone():
+    packed, before = pack(Visit(TENANT), kind=value_type_of(Visit)), len(TENANT.visits)
+    unpack(packed, kind=value_type_of(Visit))
+    assert len(TENANT.visits) == before + 1

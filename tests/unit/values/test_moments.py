@@ -1,8 +1,11 @@
 """Datetimes keep their zones and folds, and those of other libraries arrive exactly or are refused."""
 
+import struct
 from dataclasses import make_dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
+from io import BytesIO
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import msgpack
 import numpy as np
@@ -181,3 +184,9 @@ def test_dates_of_numpy_arrive_as_the_annotated_type(unit):
 
 def test_nanoseconds_of_numpy_stay_integers_where_the_annotation_says_so():
     assert [(type(item), item) for item in sent(np.array([5], "m8[ns]"), list[int])] == [(int, 5)]
+
+
+def test_a_zone_whose_key_names_nothing_travels_as_its_offset():
+    data = b"TZif" + bytes(16) + struct.pack(">6l", 0, 0, 0, 0, 1, 4) + struct.pack(">lbb", 3600, 0, 0) + b"CET\0"
+    moment = datetime(2027, 1, 1, tzinfo=ZoneInfo.from_file(BytesIO(data), key="local"))
+    assert str(decode(encode(moment, "value", codec(datetime)), "value", codec(datetime))) == str(moment)
