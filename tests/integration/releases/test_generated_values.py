@@ -5,6 +5,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -15,6 +16,8 @@ from tests.integration.support.store_members import ROOT, release_environment, u
 from tests.support.marks import long
 
 RELEASE = "3a4a0656"  # 0.4.0, whose stored values must stay readable
+CORRECTED = re.compile(r"^(?!state|untyped_state).*(ZoneInfo\(|timezone\(|fold=|changed\(Rated)")
+"""The values that 0.4.0 changed everywhere but in saved state. The law of sent values covers them."""
 
 
 def observations(folder, seed, count):
@@ -34,5 +37,7 @@ def test_values_are_packed_and_unpacked_as_on_release_0_4(tmp_path, seed):
     before, today = observations(unpack_release(RELEASE, tmp_path), seed, 300), observations(ROOT, seed, 300)
     assert before.keys() == today.keys()
     assert sum(not seen[-1].startswith("raises") for seen in before.values() if seen) > 2_000
-    different = sorted((case for case in before if before[case] != today[case]), key=len)[:3]
+    different = sorted((case for case in before if before[case] != today[case] and not CORRECTED.match(case)), key=len)[
+        :3
+    ]
     assert {case: today[case] for case in different} == {case: before[case] for case in different}

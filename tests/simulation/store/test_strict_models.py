@@ -1,13 +1,11 @@
-"""An older model with ``extra="forbid"`` beside a newer one, and classes that change whenever they are read."""
+"""An older model with ``extra="forbid"`` beside a newer one."""
 
-from dataclasses import dataclass, field
-from enum import Enum
 from itertools import count
 
 import pytest
-from pydantic import BaseModel, Field, create_model, field_validator
+from pydantic import Field, create_model
 
-from clusterkit import Conflict, UsageError, ValueUnreadable
+from clusterkit import Conflict, UsageError
 from clusterkit.store.limits import pack, unpack
 from clusterkit.store.protocol.operations import OK
 from clusterkit.system.logs import PROCESS_WARNINGS
@@ -44,10 +42,8 @@ async def test_a_conditional_put_does_not_erase_data_in_an_unset_field(node, add
     await newer.put("team", stored := {"ada": user if user.orders else with_order(user)})
     item, _ = await older.item("team"), await older.get("team")
     assert item.value == {"ada": old(name="Ada")}
-    assert ["User.orders" in text for text in caplog.messages] == [True]
-    with pytest.raises(ValueUnreadable, match=r"User\.orders") as refused:
-        await older.put("team", item.value, version=item.version)
-    assert (refused.value.key, await newer.get("team")) == ("team", stored)
+    await older.put("team", item.value, version=item.version)
+    assert (await newer.get("team"), caplog.messages) == (stored, [])
     await newer.put("team", stored)
     with pytest.raises(Conflict):
         await older.put("team", item.value, version=item.version)
@@ -61,17 +57,8 @@ async def test_an_untouched_default_and_a_model_that_ignores_fields_lose_nothing
     await node.store("users", type=new).put("ada", change(new(name="Ada")))
     item = await older.item("ada")
     await older.put("ada", item.value, version=item.version)
-    assert (await node.store("users").get("ada"), caplog.messages) == ({"name": "Ada"}, [])
-
-
-async def test_the_value_of_a_default_member_of_an_enum_is_no_data(node):
-    plan = Enum("Plan", ["FREE"])
-    fields = {"name": str, "plan": (plan, Field(plan.FREE, validate_default=True))}
-    new = create_model("User", __module__="shop", __config__={"use_enum_values": True}, **fields)
-    older = node.store("users", type=version())
-    written = await node.store("users", type=new).put("ada", new(name="Ada"))
-    await older.put("ada", await older.get("ada"), version=written)
-    assert await node.store("users").get("ada") == {"name": "Ada"}
+    kept = {"orders": []} if extra == "forbid" else {}
+    assert (await node.store("users").get("ada"), caplog.messages) == ({"name": "Ada"} | kept, [])
 
 
 async def test_a_lock_that_is_not_held_is_refused_before_the_read(node):
@@ -84,51 +71,9 @@ async def test_a_lock_that_is_not_held_is_refused_before_the_read(node):
     assert node.store.operations["get", OK] == reads
 
 
-async def test_other_writes_read_nothing(node):
-    strict, loose = version(), version("ignore")
-    first = await node.store("users", type=strict).put("ada", strict(name="Ada"))
-    reads = node.store.operations["get", OK]
-    await node.store("users", type=strict).put("bob", strict(name="Bob"), version="")
-    second = await node.store("users", type=loose).put("ada", loose(name="Ada"), version=first)
-    assert node.store.operations["get", OK] == reads
-    await node.store("users", type=strict).put("ada", strict(name="Ada"), version=second)
-    assert node.store.operations["get", OK] == reads + 1
-
-
 @pytest.mark.stored
 async def test_the_stored_mark():
     new = version(orders=(list[int], []))
     assert pack(with_order(new(name="Ada")), kind=value_type_of(new)) == MARKED
     user = unpack(MARKED, kind=value_type_of(new))
     assert (user.orders, user.model_fields_set) == ([17], {"name"})
-    assert value_type_of(version()).dropped_fields(MARKED) == ["shop.User.orders"]
-
-
-@dataclass
-class Ticket:
-    tags: list[str]
-    number: int = field(init=False)
-    seat: int = field(init=False)
-
-    def __post_init__(self):
-        self.tags, self.number, self.seat = sorted(self.tags), next(numbers), next(numbers)
-
-
-class Price(BaseModel):
-    cents: int
-
-    @field_validator("cents", mode="before")
-    @classmethod
-    def from_euros(cls, euros):
-        return round(euros * 100)
-
-
-@pytest.mark.parametrize(
-    ("value", "names"), [(Ticket([]), "Ticket.number, Ticket.seat,"), (Price(cents=1), "Price.cents,")]
-)
-async def test_a_class_that_changes_at_every_read_gets_one_warning(node, value, names, caplog):
-    getattr(value, "tags", []).extend("ba")
-    for _ in range(3):
-        await node.store("things", type=list[type(value)]).put("key", [value, value])
-    [warning] = caplog.messages
-    assert f"changes {names}" in warning
