@@ -30,7 +30,7 @@ class DecoratedArguments(ArgumentsCodec):
         return [LazyCodec(partial(self.codec_at, index)) for index in range(len(self.parts))]
 
     def pack(self, value: Any) -> Any:
-        """Pack each argument by the first annotation that keeps its classes, or else by that of its own position."""
+        """Pack each argument by the first annotation that keeps its classes, or else by its own position."""
         packed = super().pack(value)
         is_short = self._counts_required and any(one.default is one.empty for one in self.parameters[len(value) :])
         if not is_short and all(map(self._may_be_own, range(len(value)), value, packed)):
@@ -85,7 +85,7 @@ class StoredArguments(DecoratedArguments):
 
 
 def _classes(value: Any) -> Any:
-    """Return the class of a value, and those of the elements of a list, a tuple or a dict."""
+    """Return the class of a value, with the classes in a list, a tuple or a dict."""
     if isinstance(value, dict):
         return type(value), [*map(_classes, value.items())]
     return (type(value), [*map(_classes, value)]) if isinstance(value, list | tuple) else type(value)

@@ -109,8 +109,8 @@ class StoredFields(KeptFields):
         for kept in (gone[number] for number, _ in left if number in gone):
             if type(kept.owner) in strangers and (names := kept.extras.with_data):
                 raise Mismatch(
-                    f"{type(kept.owner).__qualname__} has no field {shown(names[0])} on this node, and an object with it"
-                    " was replaced: change the object that you have read. To drop the field, put without a version,"
+                    f"{type(kept.owner).__qualname__} has no field {shown(names[0])} on this node, and an object with"
+                    " it was replaced: change the object that you have read. To drop the field, put without a version,"
                     ' or declare extra="ignore" on a model'
                 )
 

@@ -1,4 +1,4 @@
-"""What a loaded state has beyond the fields of the present classes, kept until it is saved again. This module is pure."""
+"""The parts of a loaded state that the present classes lack, kept until it is saved again. This module is pure."""
 
 from collections.abc import Mapping
 from typing import Any
