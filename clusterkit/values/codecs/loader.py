@@ -107,7 +107,7 @@ def _remember(field: str, value: Any, tree: Any, parts: list[_Before]) -> None:
 
     if not SCALARS.issuperset(map(type, elements)):
         for element, inner in zip(elements, inner_trees, strict=False):
-            if type(inner) not in SCALARS:
+            if type(inner) not in SCALARS or type(element) is bytearray:  # it is mutable, but travels as bytes
                 _remember(field, element, inner, parts)
 
 

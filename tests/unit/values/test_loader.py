@@ -87,6 +87,14 @@ class Open(BaseModel, extra="allow"):
         return {name: f"{text}!" for name, text in data.items()}
 
 
+@dataclass
+class Frames:
+    parts: list[bytearray]
+
+    def __post_init__(self):
+        self.parts[0].append(0)
+
+
 class Stripped(BaseModel, str_strip_whitespace=True):
     name: str
 
@@ -96,6 +104,7 @@ class Stripped(BaseModel, str_strip_whitespace=True):
     [
         Order([Line(5)], {"all": set()}),
         Note(["a"]),
+        Frames([bytearray(b"x")]),
         Taxed(cents=100),
         Basket(lines={7: Taxed(cents=100)}),
         Doubled([1, 2]),
