@@ -12,6 +12,7 @@ from pydantic import Field, create_model
 from typing_extensions import TypedDict
 
 from clusterkit import Conflict, LocalStore, UsageError, ValueUnreadable
+from clusterkit.store.store import WriteId
 from clusterkit.testing import SimCluster, simulate
 
 DUE = datetime(2027, 3, 1, 0, 30, tzinfo=ZoneInfo("Europe/Berlin"))
@@ -207,3 +208,16 @@ def test_a_put_that_reads_first_writes_the_value_as_it_was_given():
             return await newer.get("7")
 
     assert simulate(main, seed=1).keys() == {"owner", "guest"}
+
+
+def test_a_put_after_a_repeated_one_still_keeps_the_fields():
+    async def main():
+        async with SimCluster(1) as sim:
+            newer, older = await seats_of_two_versions(sim)
+            item, write_id = await older.item("7"), WriteId(older._backend.new_request())
+            for _ in range(2):
+                version = await older.put("7", item.value, version=str(item.version), retry=write_id)
+            await older.put("7", item.value, version=version)
+            return await newer.get("7")
+
+    assert simulate(main, seed=1)["owner"].card == "a"
