@@ -25,6 +25,8 @@ that reads stored data is not listed, because it stays.
     0.12 records the coverage of alarms only while all holders announce 3. Afterwards any value but 2 will do.
 ``job request names``
     The commands and the dashboard of 0.12 send ``jobs`` as ``job_queue``, ``job_waits`` and ``job_times`` too.
+``overdue voters``
+    A leader of 0.12 never replaces a voter that stays down, so a newer voter takes the partition over for that.
 ``page field known``
     0.12 reads a `MemberPage` by position, so an empty list keeps the place of ``known``.
 ``partial marker``

@@ -81,7 +81,7 @@ class Walk:
 
     def gossip(self):
         order = tuple(self.random.sample(MEMBERS, len(MEMBERS)))
-        belief = Belief(order, down=self.some(1), leaving=self.some(3))
+        belief = Belief(order, down=self.some(1), leaving=self.some(3), overdue=self.some(6), previous=self.some(2))
         for me in self.random.choice([MEMBERS, self.some(3)]):
             self.model.act(me, "see", belief)
 

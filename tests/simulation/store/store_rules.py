@@ -125,7 +125,7 @@ async def members_that_fail() -> Evidence:
                     await asyncio.sleep(2 * chance.random())
                     await _fail(sim, evidence, chance, 6 * chance.random() ** 2)
 
-            await _play(sim, evidence, sim.names, befall)
+            await play(sim, evidence, sim.names, befall)
     return evidence
 
 
@@ -145,7 +145,7 @@ async def leaders_that_are_cut_off() -> Evidence:
                 await asyncio.sleep(0.5 + 2 * chance.random())
                 sim.heal()
 
-        await _play(sim, evidence, sim.names, befall)
+        await play(sim, evidence, sim.names, befall)
     return evidence
 
 
@@ -165,7 +165,7 @@ async def members_that_move() -> Evidence:
                 await _move(sim, evidence, chance, [name for name in names if not _runs(sim, name)])
                 await _recover(sim, evidence)  # losing a second copy before loses what only those two had
 
-        await _play(sim, evidence, names, befall)
+        await play(sim, evidence, names, befall)
     return evidence
 
 
@@ -199,7 +199,7 @@ def member_of(node: Node) -> StoreMember:
     return node.store.backend.service.member
 
 
-async def _play(
+async def play(
     sim: SimCluster, evidence: Evidence, names: Iterable[str], befall: Callable[[], Awaitable[None]]
 ) -> None:
     numbers = count()

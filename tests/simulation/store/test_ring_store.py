@@ -23,6 +23,7 @@ from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.store import Store
 from clusterkit.testing import SimCluster, simulate
 from tests.simulation.actors.actor_faults import all_of
+from tests.simulation.store.store_outages import members_that_stay_down
 from tests.simulation.store.store_rules import (
     CONFIG,
     Evidence,
@@ -38,7 +39,7 @@ from tests.support.plants import Plants
 pytestmark = pytest.mark.quick
 
 Scenario = Callable[[], Coroutine[Any, Any, Evidence]]
-SCENARIOS = [members_that_fail, members_that_move, leaders_that_are_cut_off]
+SCENARIOS = [members_that_fail, members_that_move, leaders_that_are_cut_off, members_that_stay_down]
 
 
 @pytest.fixture(autouse=True)
