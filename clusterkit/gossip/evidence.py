@@ -41,6 +41,8 @@ class Evidence:
     ) -> None:
         self.reaches_storage: Callable[[], bool] = lambda: False
         """Whether this node has a database, or reaches a quorum of its ring's store."""
+        self.may_be_known = bool(kernel.id.port)
+        """Whether a running ring may know this node's address from an earlier process. Port 0 gives a new address."""
         self._kernel = kernel
         self._membership = membership
         self._live_nodes = live_nodes
@@ -139,12 +141,14 @@ class Evidence:
 
     @property
     def awaits_callers(self) -> bool:
-        """Whether this node is a seed that has just started alone.
+        """Whether this node has just started alone, at an address that the members of a running ring would soon dial.
 
-        If a ring is already running, its members will soon dial this node.
+        They dial their seeds and the members that are down, so a node without seeds waits too. The wait begins with the
+        join, because a node refuses all members until then.
         """
         is_new = now() < self._entered_at + REVIEW_AFTER
-        return is_new and self._dialer().table.is_seed and self._count_machines() == 1
+        is_dialled = self._dialer().table.is_seed or (self.may_be_known and self._group() is None)
+        return is_new and is_dialled and self._count_machines() == 1
 
     def _count_machines(self) -> int:
         # On loopback each port counts as a machine, but a child's port must not (rule 2 for children).

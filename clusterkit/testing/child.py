@@ -42,6 +42,7 @@ async def run(target: str, argument: Any) -> None:
 async def member(argument: dict[str, Any]) -> None:
     """Run one node of a `ProcessCluster`: start its app, join, report, and wait for a signal."""
     async with Node(argument["address"], database="") as node:
+        node.ring._joined.evidence.may_be_known = argument["is_restart"]  # noqa: SLF001 - its first port is new
         if argument["app"] is not None:
             await find(argument["app"])(node)
         await node.ring.join(argument["ring"], argument["seeds"])
