@@ -85,6 +85,16 @@ async def test_a_child_is_reused_and_is_not_a_member(node):
     assert not is_running(pid)
 
 
+@pytest.mark.parametrize("process", [True, False])
+async def test_a_job_finds_the_owner_of_a_key(node, process):
+    @job(process=process)
+    def owner(key: str) -> str:
+        return current_job().sync.ring.find(key).name
+
+    node.jobs.work(owner)
+    assert await run(node, owner, "ada") == "worker"
+
+
 async def test_children_are_recycled_by_count_and_by_memory(node):
     kept = []
 
