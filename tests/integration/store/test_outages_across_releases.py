@@ -54,3 +54,28 @@ async def test_replicas_are_made_again_and_leaders_of_both_releases_keep_them(di
         await settled(members, before.keys(), lambda part, voters: [voters] == before[part][2])
         assert await members.until(bool, "d", "items", "carts") == KEYS
         assert members.events() == []
+
+
+async def test_a_member_of_the_previous_release_is_replaced_and_a_second_crash_loses_no_key(tmp_path):
+    previous = unpack_previous(tmp_path / "previous")
+    async with member_processes(tmp_path, disk=True) as members:
+        for name, release in [("a", previous), ("b", None), ("c", None), ("d", None), ("e", previous)]:
+            await members.start(name, release=release)
+        await members.ask("a", "put", "carts", KEYS)
+        await members.replicated()
+        before = await settled(members, (await led(members)).keys(), lambda *_: True)
+
+        for name in "bcd":
+            await members.ask(name, "shorten_downtime", 1.0)
+        await members.stop("e", how="kill")
+        await settled(members, before.keys(), lambda _, voters: "e" not in voters)
+        await members.stop("d", how="kill")
+        later = {key: -number for key, number in KEYS.items()}
+        assert await members.until(bool, "a", "items", "carts") == KEYS
+        await members.ask("a", "put", "carts", later)
+
+        await members.start("d")
+        await members.start("e", release=previous)
+        await settled(members, before.keys(), lambda part, voters: [voters] == before[part][2])
+        assert await members.until(bool, "e", "items", "carts") == later
+        assert members.events() == []
