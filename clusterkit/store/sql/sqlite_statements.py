@@ -8,6 +8,7 @@ from itertools import chain
 from typing import Any
 
 from clusterkit.disk.parameters import execute
+from clusterkit.store.sql.dialect import IN_SLOTS
 from clusterkit.store.sql.lane import MAX_BATCH
 
 _WINDOW_FUNCTIONS = (3, 25, 0)  # the version that has introduced them
@@ -37,6 +38,7 @@ def _translate(sql: str, lengths: tuple[int, ...]) -> tuple[str, tuple[int, ...]
     """
     if sqlite3.sqlite_version_info < _WINDOW_FUNCTIONS:
         sql = _RUNNING_SUM.sub(_RUNNING_SUM_BY_JOIN, sql)
+    sql = sql.replace(IN_SLOTS, "in_slots(key, $3)")
     sql, places = sql.replace("= ANY(ARRAY(", "IN (SELECT * FROM ("), []
 
     def replace(match: re.Match[str]) -> str:

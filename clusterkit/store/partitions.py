@@ -1,0 +1,192 @@
+"""`Partitions`: one store for code that runs next to its data, as shards do. Values stay packed.
+
+Each key belongs to one of `PARTITIONS` *slots*. In the ring, a slot is a partition, which has a leader. A database has
+no partitions, so there a slot is the first byte of the key's SHA-256, which a query can compute.
+"""
+
+from collections.abc import Iterable
+from contextlib import suppress
+from hashlib import sha256
+from math import inf
+from typing import NamedTuple, cast
+
+from clusterkit.runtime import gather_all, now, until
+from clusterkit.store.backend import Backend
+from clusterkit.store.client.pages import Scope
+from clusterkit.store.client.pending import OnOutcome
+from clusterkit.store.copies_check import CopiesCheck
+from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome, outcome_of
+from clusterkit.store.protocol.placement import partition_of, slot_of
+from clusterkit.store.protocol.quorum import voters_of
+from clusterkit.store.ring import RingBackend
+from clusterkit.store.sql.backend import DatabaseBackend
+from clusterkit.store.sql.feed import read_page
+
+_BATCH_KEYS, _BATCH_BYTES = 5_000, 4 << 20  # a batch ends once it has reached one of these
+_QUICK = 1.0  # seconds for a step that is worth taking only if it succeeds immediately
+_KEEP_TTL = -1.0
+
+
+class Batch(NamedTuple):
+    """The keys of ``slots`` up to and including ``last``, or up to their end if ``last`` is empty."""
+
+    slots: bytes
+    found: dict[str, Outcome]
+    last: str = ""
+
+
+class Partitions:
+    """The store ``name``, as the member ``me`` sees it. Operations raise as those of a `Store` do."""
+
+    def __init__(self, me: str, backend: Backend, name: str, copies: int, check: CopiesCheck) -> None:
+        self.max_value = backend.max_value
+        self._me = me
+        self._backend = backend
+        self._ring = backend if isinstance(backend, RingBackend) else None
+        self._check = check
+        self._name = name
+        self._prefix = f"{name}\0"
+        self._scope = Scope(copies, self._prefix)
+        self._first = partition_of(copies, 0)
+
+    # -- places
+
+    def slot(self, key: str) -> int:
+        """Return the slot of a key."""
+        whole = self._prefix + key
+        return sha256(whole.encode()).digest()[0] if self._ring is None else slot_of(whole)
+
+    def leader(self, slot: int) -> str | None:
+        """Return the last known leader of a slot, or None if there is none. In a database the result is ""."""
+        if self._ring is None:
+            return ""
+        if (service := self._ring.running_service) is None:
+            return None
+        part = self._first + slot
+        return self._me if part in service.member.leaders else service.router.last_leader(part)
+
+    async def find_leaders(self, slots: Iterable[int], timeout: float) -> None:
+        """Look for the present leaders of some slots."""
+        deadline, slots = now() + timeout, list(slots)
+        if self._ring is not None and self._is_ready:
+            with suppress(TimeoutError):
+                search = self._ring.service.router.find(self._first + slot for slot in slots)
+                await until(now() + min(_QUICK, timeout / 2), search)
+            slots = [slot for slot in slots if self.leader(slot) is None]
+
+        # A read waits for a leader as long as it may, and its error names the members that are missing.
+        if self._ring is not None:
+            await gather_all(self._read(slot, self._name, time_left(deadline)) for slot in slots)
+
+    def holders(self, slot: int) -> list[str]:
+        """Return the members with a replica of a slot, as far as this member knows. Call it after `find_leaders`."""
+        if self._ring is None:
+            return []
+        service = self._ring.service
+        return list(map(service.member.view.member_of, voters_of(service.locator.config(self._first + slot))))
+
+    @property
+    def _is_ready(self) -> bool:
+        return self._ring is not None and self._ring.is_open and self._check.has_passed
+
+    # -- one key
+
+    def guess(self, slot: int, key: str) -> Outcome | None:
+        """Read a key from this member's replica, or return None unless this member leads the slot.
+
+        The result may be old or uncommitted, until `submit` has confirmed its version.
+        """
+        if self._ring is None or not self._is_ready:
+            return None
+        leader = self._ring.service.member.leaders.get(self._first + slot)
+        return None if leader is None else outcome_of(leader.replica.entries.get(self._prefix + key), 0.0)
+
+    async def read(self, key: str, timeout: float) -> Outcome:
+        """Read a key."""
+        return await self._read(self.slot(key), key, timeout)
+
+    async def _read(self, slot: int, key: str, timeout: float) -> Outcome:
+        read = KeyOperation("get", self._first + slot, self._prefix + key)
+        if not self._check.has_passed:
+            timeout = await self._check.confirm(read, timeout)
+        return await self._backend.do(read, timeout)
+
+    def submit(
+        self, kind: str, slot: int, key: str, packed: bytes | None, version: str, timeout: float, done: OnOutcome
+    ) -> None:
+        """Start a "get", or a "put" or "delete" that expects ``version``. A put keeps the key's time of expiry."""
+        part, whole = self._first + slot, self._prefix + key
+        ttl = _KEEP_TTL if kind == "put" else None
+        if kind == "get":
+            operation = KeyOperation(kind, part, whole)
+        else:
+            operation = KeyOperation(kind, part, whole, packed, ttl, version, self._backend.new_request())
+        self._backend.submit(operation, timeout, done)
+
+    # -- many keys
+
+    async def scan(self, slots: bytes, after: str, timeout: float, *, is_whole: bool) -> Batch:
+        """Read keys of some of ``slots``, after the key ``after``. The batch has every write that has returned by now.
+
+        It has a few thousand keys, unless ``is_whole`` asks for all. It may have no slots, if leaders are changing.
+        """
+        deadline = now() + timeout
+        if not (self._ring is None or self._is_ready):
+            await self._read(slots[0], self._name, timeout)
+
+        led = [slot for slot in slots if self.leader(slot) == self._me]
+        others = bytes(slot for slot in slots if slot not in led)
+        if not (led and is_whole):
+            return await (self._scan_led(led, after) if led else self._list(others, after, deadline, is_whole))
+
+        whole = await self._list(others, after, deadline, is_whole) if others else Batch(b"", {})
+        while led:
+            batch = await self._scan_led(led, after)
+            whole.found.update(batch.found)
+            whole = Batch(whole.slots + batch.slots, whole.found)
+        return whole
+
+    async def _scan_led(self, slots: list[int], after: str) -> Batch:
+        """Take one batch of slots from the list. Read this member's replicas, and keep those that a quorum confirms."""
+        member, prefix = cast("RingBackend", self._ring).service.member, self._prefix
+        read: dict[int, dict[str, Outcome]] = {}
+        fullness, time = 0.0, member.now()
+        while slots and fullness < 1:
+            if (leader := member.leaders.get(self._first + (slot := slots.pop()))) is not None:
+                entries = leader.replica.entries
+                keys = entries.irange(prefix + after, f"{self._name}\1", inclusive=(False, False))
+                read[slot] = {key[len(prefix) :]: outcome_of(entries[key], time) for key in keys}
+                fullness += _fullness(read[slot])
+
+        # Nothing is awaited before these reads are submitted, so they belong to the terms in which the keys were read.
+        outcomes = await member.decide([KeyOperation("get", self._first + slot, "") for slot in read], _QUICK)
+        confirmed = bytes(slot for slot, outcome in zip(read, outcomes, strict=True) if outcome.code == OK)
+        return Batch(confirmed, {key: row for slot in confirmed for key, row in read[slot].items() if row.ttl != 0})
+
+    async def _list(self, slots: bytes, after: str, deadline: float, is_whole: bool) -> Batch:
+        """Read pages from the database, or from the leaders of ``slots``."""
+        found: dict[str, Outcome] = {}
+        fullness, start = 0.0, len(self._prefix)
+        while fullness < (inf if is_whole else 1):
+            place, timeout = after and self._prefix + after, time_left(deadline)
+            if self._ring is None:
+                database = cast("DatabaseBackend", self._backend).database
+                page = await read_page(database, self._prefix, place, timeout, slots)
+            else:
+                page = await self._ring.page(self._scope, place, timeout, [self._first + slot for slot in slots])
+            rows = {one.key[start:]: Outcome(OK, one.packed, one.version, None, one.siblings) for one in page.updates}
+            found |= rows
+            fullness += _fullness(rows)
+            if not (after := page.last[start:]):
+                break
+        return Batch(slots, found, after)
+
+
+def time_left(deadline: float) -> float:
+    """Return the seconds until ``deadline``, as a valid timeout."""
+    return max(deadline - now(), 0.001)
+
+
+def _fullness(rows: dict[str, Outcome]) -> float:
+    """Return the share of a batch that these rows take."""
+    return max(len(rows) / _BATCH_KEYS, sum(len(row.packed or b"") for row in rows.values()) / _BATCH_BYTES)
