@@ -11,8 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from weakref import WeakSet, WeakValueDictionary
 
-from clusterkit.shards.rows import Cell, cell_of
-from clusterkit.store.partitions import Partitions, time_left
+from clusterkit.store.partitions import Cell, Partitions, time_left
 from clusterkit.store.protocol.operations import OK, Outcome
 
 Verdict = bool | BaseException
@@ -37,10 +36,10 @@ class Draft:
         self._deadline = 0.0  # the latest of those that wait
         self._is_sending = False
 
-    def load(self, read: Outcome) -> None:
+    def load(self, cell: Cell, version: str) -> None:
         """Begin with what a read has found."""
-        self.cell = self._stored = cell_of(read)
-        self._version = read.version
+        self.cell = self._stored = cell
+        self._version = version
         self.is_loaded = True
 
     @property
@@ -109,11 +108,9 @@ class Drafts:
         draft = self._latest.get(key)
         return None if draft is None or draft.is_void else draft
 
-    def begin(self, slot: int, key: str, read: Outcome | None) -> Draft:
-        """Return a new draft of a row. Without ``read`` it must be loaded later."""
+    def begin(self, slot: int, key: str) -> Draft:
+        """Return a new draft of a row, which must be loaded before it is used."""
         draft = self._latest[key] = Draft(self, slot, key)
-        if read is not None:
-            draft.load(read)
         for witness in self._witnesses or ():
             witness.drafts[key] = draft
         return draft

@@ -12,7 +12,6 @@ from clusterkit.actors.running.dispatch import Dispatcher, Outcome
 from clusterkit.actors.running.process import Process
 from clusterkit.errors import MessageTooLarge, UsageError
 from clusterkit.kernel.request import Request
-from clusterkit.runtime import now
 from clusterkit.shards.orders import PREFIX, widened
 from clusterkit.shards.rows import RowCodec, Rows
 from clusterkit.shards.server import Job, Server
@@ -83,7 +82,7 @@ class ShardDispatcher(Dispatcher):
             self._replies = self._kernel
 
             # A handler that was cancelled has no answer. One whose caller has timed out must change nothing so late.
-            if (job.result or job.failure) and now() <= (request.deadline or 0.0):
+            if (job.result or job.failure) and self._kernel.now() <= (request.deadline or 0.0):
                 if order.key:
                     server.finish_call(job)
                 else:

@@ -120,4 +120,4 @@ class Routes:
         """See `Shards.holders`."""
         slot = self._store.slot(key)
         await self._store.find_leaders([slot], SHARE * timeout)
-        return list(filter(None, dict.fromkeys([self._owner(slot), *self._store.holders(slot)])))
+        return list(filter(None, dict.fromkeys([self._owner(slot), *await self._store.holders(slot)])))

@@ -12,6 +12,7 @@ from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import paced
 from clusterkit.shards.shard import Shard
 from clusterkit.store.limits import pack_updated, unpack, with_kept
+from clusterkit.store.partitions import Cell, cell_of
 from clusterkit.store.protocol.operations import Outcome
 from clusterkit.store.table import Item
 from clusterkit.values.payload import encode_stored
@@ -19,16 +20,7 @@ from clusterkit.values.payload_checks import SCALARS
 from clusterkit.values.signatures import UNTYPED
 from clusterkit.values.typed import ValueType
 
-Cell = tuple[bytes, ...]
-"""The packed values of a row: none if it is missing, and several if it has siblings, the earliest first."""
 _CONTAINERS = (list, set, dict)
-
-
-def cell_of(outcome: Outcome) -> Cell:
-    """Return the distinct values that a read has found."""
-    if outcome.siblings:
-        return tuple(dict.fromkeys(sibling[0] for sibling in reversed(outcome.siblings)))
-    return () if outcome.packed is None else (outcome.packed,)
 
 
 class RowCodec:

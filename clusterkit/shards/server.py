@@ -4,7 +4,6 @@ A turn of the shard never waits for the store, because all other calls would wai
 *parked*: it leaves the mailbox, and is put in again once they are there. An answer is held back after its turn.
 """
 
-from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -13,12 +12,11 @@ from clusterkit.kernel.exceptions import after_start
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.request import Request
-from clusterkit.runtime import Tasks, now, paced
+from clusterkit.runtime import Tasks, paced
 from clusterkit.shards.drafts import Draft, Drafts, Verdict, Witness
 from clusterkit.shards.orders import SHARE, Order, Scanned
 from clusterkit.shards.routes import Routes
-from clusterkit.shards.rows import Cell, cell_of
-from clusterkit.store.partitions import Batch, Partitions, time_left
+from clusterkit.store.partitions import Batch, Cell, Partitions, cell_of, time_left
 from clusterkit.values.payload import decode, encode
 from clusterkit.values.signatures import UNTYPED
 from clusterkit.wire.messages import Code
@@ -42,10 +40,10 @@ class Job:
     result = b""
     failure: tuple[Code, BaseException | str, bool] | None = None
 
-    def __init__(self, request: Request) -> None:
+    def __init__(self, request: Request, time: float) -> None:
         self.request = request
         self.order = Order._make(decode(request.args))
-        self.deadline = now() + SHARE * ((request.deadline or 0.0) - now())
+        self.deadline = time + SHARE * ((request.deadline or 0.0) - time)
         self.changes = {}
 
 
@@ -78,7 +76,7 @@ class Server:
         if job is not None:
             return self._with_draft(job, job.draft.slot, inbox) if job.order.key else self._with_batch(job)
 
-        job = Job(request)
+        job = Job(request, self._kernel.now())
         order = job.order
         if order.key:
             if self._routes.serves(slot := self._store.slot(order.key), order):
@@ -95,8 +93,10 @@ class Server:
         draft = drafts.get(key)
         job.is_read_for_it = job.is_read_for_it and draft is job.draft
         if draft is None:
-            draft = drafts.begin(slot, key, self._store.guess(slot, key))
-            if not draft.is_loaded:
+            draft = drafts.begin(slot, key)
+            if (read := self._store.guess(slot, key)) is not None:
+                draft.load(cell_of(read), read.version)
+            else:
                 job.is_read_for_it = True
                 self._reads.spawn(self._load(draft, key, job.deadline), "read")
         job.draft = draft
@@ -110,7 +110,8 @@ class Server:
     async def _load(self, draft: Draft, key: str, deadline: float) -> None:
         verdict: Verdict = True
         try:
-            draft.load(await self._store.read(key, time_left(deadline)))
+            read = await self._store.read(key, time_left(deadline))
+            draft.load(cell_of(read), read.version)
         except ClusterError as error:
             draft.is_void, verdict = True, error
         while draft.after_load:
@@ -133,14 +134,14 @@ class Server:
 
     def _with_batch(self, job: Job) -> Job:
         """Add to a batch what this member's own calls have changed since it was read, or are about to change."""
-        slots, found, last = job.batch
+        slots, last = job.batch.slots, job.batch.last
         job.newer = {
             key: draft
             for key, draft in job.witness.drafts.items()
             if draft.is_loaded and not draft.is_void and draft.slot in slots and job.order.after < key <= (last or key)
         }
         del job.witness
-        cells = {key: cell_of(row) for key, row in found.items()} | {key: one.cell for key, one in job.newer.items()}
+        cells = job.batch.cells | {key: draft.cell for key, draft in job.newer.items()}
         job.cells = {key: cell for key, cell in cells.items() if cell} if job.newer else cells
         return job
 
@@ -167,7 +168,9 @@ class Server:
         if not keys:
             self._answer_scan(job, verdicts)
         async for key in paced(keys):
-            draft = job.newer.get(key) or self._drafts.begin(self._store.slot(key), key, job.batch.found[key])
+            if (draft := job.newer.get(key)) is None:
+                draft = self._drafts.begin(self._store.slot(key), key)
+                draft.load(job.batch.cells[key], job.batch.versions[key])
             draft.confirm(job.changes.get(key), job.deadline, partial(decided, key))
 
     def _answer_scan(self, job: Job, verdicts: dict[str, Verdict]) -> None:
@@ -186,20 +189,20 @@ class Server:
             self._answer(job, True, tuple(Scanned(job.batch.slots, job.batch.last, job.result, has_written, refused)))
 
     def _answer(self, job: Job, verdict: Verdict, reply: Any = None) -> None:
-        fail: Callable[..., None] = partial(self._kernel.fail, job.request)
+        request, fail = job.request, self._kernel.fail
         if isinstance(verdict, NoQuorum) and verdict.executed == "maybe":  # its write cannot be passed as ``retry``
             cause = f"{', '.join(verdict.silent) or 'the store'} did not answer{verdict.remedy}"
             text = f"shards {self._name!r}: a change was not confirmed in time, and may have been stored: {cause}"
-            fail(Code.RAISED, NoQuorum(text, silent=verdict.silent, executed="maybe"), maybe=True)
+            fail(request, Code.RAISED, NoQuorum(text, silent=verdict.silent, executed="maybe"), maybe=True)
         elif isinstance(verdict, BaseException):
-            fail(Code.RAISED, verdict, maybe=True)
+            fail(request, Code.RAISED, verdict, maybe=True)
         elif not verdict:
-            self._reply(job.request, None)
+            self._reply(request, None)
         elif job.failure is not None:
             code, error, maybe = job.failure
-            fail(code, error, maybe=maybe)
+            fail(request, code, error, maybe=maybe)
         else:
-            self._reply(job.request, reply or job.result)
+            self._reply(request, reply or job.result)
 
     def _reply(self, request: Request, value: Any) -> None:
         request.result = UNTYPED.result

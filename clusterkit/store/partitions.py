@@ -7,14 +7,18 @@ no partitions, so there a slot is the first byte of the key's SHA-256, which a q
 from collections.abc import Iterable
 from contextlib import suppress
 from hashlib import sha256
+from itertools import chain
 from math import inf
-from typing import NamedTuple, cast
+from typing import cast
 
+from clusterkit.errors import ClusterError
 from clusterkit.runtime import gather_all, now, until
 from clusterkit.store.backend import Backend
 from clusterkit.store.client.pages import Scope
 from clusterkit.store.client.pending import OnOutcome
 from clusterkit.store.copies_check import CopiesCheck
+from clusterkit.store.protocol.entries import StoreEntry
+from clusterkit.store.protocol.messages import ReadStatus
 from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome, outcome_of
 from clusterkit.store.protocol.placement import partition_of, slot_of
 from clusterkit.store.protocol.quorum import voters_of
@@ -22,17 +26,33 @@ from clusterkit.store.ring import RingBackend
 from clusterkit.store.sql.backend import DatabaseBackend
 from clusterkit.store.sql.feed import read_page
 
-_BATCH_KEYS, _BATCH_BYTES = 5_000, 4 << 20  # a batch ends once it has reached one of these
+_BATCH_SIZE = 4_000_000  # bytes at which a batch ends
+_PER_KEY = 800  # bytes that each key counts besides its value, so that a batch has about 5,000 small values
 _QUICK = 1.0  # seconds for a step that is worth taking only if it succeeds immediately
 _KEEP_TTL = -1.0
 
 
-class Batch(NamedTuple):
-    """The keys of ``slots`` up to and including ``last``, or up to their end if ``last`` is empty."""
+Cell = tuple[bytes, ...]
+"""The packed values of a key: none if it is missing, and several if it has siblings, the earliest first."""
 
-    slots: bytes
-    found: dict[str, Outcome]
-    last: str = ""
+
+def cell_of(outcome: Outcome) -> Cell:
+    """Return the distinct values that a read has found."""
+    if outcome.siblings:
+        return tuple(dict.fromkeys(sibling[0] for sibling in reversed(outcome.siblings)))
+    return () if outcome.packed is None else (outcome.packed,)
+
+
+class Batch:
+    """The keys of ``slots`` up to and including ``last``, or up to their end if ``last`` is empty.
+
+    It keeps no object for each key that the garbage collector tracks, because those would cause full collections.
+    """
+
+    def __init__(self) -> None:
+        self.slots, self.last = b"", ""
+        self.cells: dict[str, Cell] = {}
+        self.versions: dict[str, str] = {}
 
 
 class Partitions:
@@ -78,12 +98,16 @@ class Partitions:
         if self._ring is not None:
             await gather_all(self._read(slot, self._name, time_left(deadline)) for slot in slots)
 
-    def holders(self, slot: int) -> list[str]:
-        """Return the members with a replica of a slot, as far as this member knows. Call it after `find_leaders`."""
+    async def holders(self, slot: int) -> list[str]:
+        """Return the members with a replica of a slot. Call it after `find_leaders`."""
         if self._ring is None:
             return []
-        service = self._ring.service
-        return list(map(service.member.view.member_of, voters_of(service.locator.config(self._first + slot))))
+        member, part = self._ring.service.member, self._first + slot
+        sets = self._ring.service.locator.config(part)  # from the catalog, which learns of a move a little later
+        for peer in [peer for peer in member.view.peers.values() if peer.name == self.leader(slot)]:
+            with suppress(ClusterError):
+                sets = (await member.ask(peer.replica, ReadStatus(part), _QUICK)).sets or sets
+        return list(map(member.view.member_of, voters_of(sets)))
 
     @property
     def _is_ready(self) -> bool:
@@ -130,63 +154,58 @@ class Partitions:
 
         It has a few thousand keys, unless ``is_whole`` asks for all. It may have no slots, if leaders are changing.
         """
-        deadline = now() + timeout
+        deadline, batch = now() + timeout, Batch()
         if not (self._ring is None or self._is_ready):
             await self._read(slots[0], self._name, timeout)
 
         led = [slot for slot in slots if self.leader(slot) == self._me]
-        others = bytes(slot for slot in slots if slot not in led)
-        if not (led and is_whole):
-            return await (self._scan_led(led, after) if led else self._list(others, after, deadline, is_whole))
+        others = slots.translate(None, delete=bytes(led))
+        if others and (is_whole or not led):
+            await self._list(batch, others, after, deadline, inf if is_whole else _BATCH_SIZE)
+        while led and (is_whole or not batch.slots):
+            await self._scan_led(batch, led, after)
+        return batch
 
-        whole = await self._list(others, after, deadline, is_whole) if others else Batch(b"", {})
-        while led:
-            batch = await self._scan_led(led, after)
-            whole.found.update(batch.found)
-            whole = Batch(whole.slots + batch.slots, whole.found)
-        return whole
-
-    async def _scan_led(self, slots: list[int], after: str) -> Batch:
-        """Take one batch of slots from the list. Read this member's replicas, and keep those that a quorum confirms."""
+    async def _scan_led(self, batch: Batch, slots: list[int], after: str) -> None:
+        """Take some slots from the list, read this member's replicas, and add those that a quorum confirms."""
         member, prefix = cast("RingBackend", self._ring).service.member, self._prefix
-        read: dict[int, dict[str, Outcome]] = {}
-        fullness, time = 0.0, member.now()
-        while slots and fullness < 1:
+        read: dict[int, dict[str, StoreEntry]] = {}
+        size = 0
+        while slots and size < _BATCH_SIZE:
             if (leader := member.leaders.get(self._first + (slot := slots.pop()))) is not None:
                 entries = leader.replica.entries
                 keys = entries.irange(prefix + after, f"{self._name}\1", inclusive=(False, False))
-                read[slot] = {key[len(prefix) :]: outcome_of(entries[key], time) for key in keys}
-                fullness += _fullness(read[slot])
+                read[slot] = {key[len(prefix) :]: entries[key] for key in keys}
+                size += sum(_PER_KEY + len(entry.packed) for entry in read[slot].values())
 
         # Nothing is awaited before these reads are submitted, so they belong to the terms in which the keys were read.
+        time = member.now()
         outcomes = await member.decide([KeyOperation("get", self._first + slot, "") for slot in read], _QUICK)
         confirmed = bytes(slot for slot, outcome in zip(read, outcomes, strict=True) if outcome.code == OK)
-        return Batch(confirmed, {key: row for slot in confirmed for key, row in read[slot].items() if row.ttl != 0})
+        batch.slots += confirmed
+        for key, entry in chain.from_iterable(read[slot].items() for slot in confirmed):
+            if (row := outcome_of(entry, time)).ttl != 0:
+                batch.cells[key], batch.versions[key] = cell_of(row), row.version
 
-    async def _list(self, slots: bytes, after: str, deadline: float, is_whole: bool) -> Batch:
-        """Read pages from the database, or from the leaders of ``slots``."""
-        found: dict[str, Outcome] = {}
-        fullness, start = 0.0, len(self._prefix)
-        while fullness < (inf if is_whole else 1):
-            place, timeout = after and self._prefix + after, time_left(deadline)
+    async def _list(self, batch: Batch, slots: bytes, after: str, deadline: float, room: float) -> None:
+        """Add pages from the database, or from the leaders of ``slots``, until they have the size ``room``."""
+        batch.slots, place, start = slots, after and self._prefix + after, len(self._prefix)
+        while room > 0:
             if self._ring is None:
                 database = cast("DatabaseBackend", self._backend).database
-                page = await read_page(database, self._prefix, place, timeout, slots)
+                page = await read_page(database, self._prefix, place, time_left(deadline), slots)
             else:
-                page = await self._ring.page(self._scope, place, timeout, [self._first + slot for slot in slots])
-            rows = {one.key[start:]: Outcome(OK, one.packed, one.version, None, one.siblings) for one in page.updates}
-            found |= rows
-            fullness += _fullness(rows)
-            if not (after := page.last[start:]):
+                parts = [self._first + slot for slot in slots]
+                page = await self._ring.page(self._scope, place, time_left(deadline), parts)
+            for _, key, packed, version, siblings, *_ in page.updates:
+                batch.cells[key[start:]] = cell_of(Outcome(OK, packed, siblings=siblings))
+                batch.versions[key[start:]] = version
+                room -= _PER_KEY + len(packed or b"")
+            if not (place := page.last):
                 break
-        return Batch(slots, found, after)
+        batch.last = place[start:]
 
 
 def time_left(deadline: float) -> float:
     """Return the seconds until ``deadline``, as a valid timeout."""
     return max(deadline - now(), 0.001)
-
-
-def _fullness(rows: dict[str, Outcome]) -> float:
-    """Return the share of a batch that these rows take."""
-    return max(len(rows) / _BATCH_KEYS, sum(len(row.packed or b"") for row in rows.values()) / _BATCH_BYTES)
