@@ -22,7 +22,7 @@ class ClientRouter:
         self._members = members
         self._member: NodeId | None = None  # the last one that has answered; None is the connected member
 
-    async def send(self, handler: str, order: Order, timeout: float, headers: Headers) -> Any:
+    async def send(self, handler: str, order: Order, headers: Headers, timeout: float) -> Any:
         """Send an order to the owner of its key or its first slot, and return the reply."""
         return await self._ask("send", (handler, *order), timeout, headers)
 

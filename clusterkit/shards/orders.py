@@ -45,7 +45,7 @@ class Scanned(NamedTuple):
 class Router(Protocol):
     """The way to the owners of one table. An error with ``executed="no"`` means that no row has changed."""
 
-    async def send(self, handler: str, order: Order, timeout: float, headers: Headers) -> Any:
+    async def send(self, handler: str, order: Order, headers: Headers, timeout: float) -> Any:
         """Send an order to the owner of its key or its first slot, and return the reply."""
 
     async def group(self, slots: bytes, insists: bool, timeout: float) -> list[bytes]:

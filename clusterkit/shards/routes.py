@@ -72,11 +72,18 @@ class Routes:
             self._first_on_ring[slot] = next(filter(self._owners.__contains__, names), "")
         return self._first_on_ring[slot]
 
+    def _present_owner(self, slot: int) -> str:
+        if not (owner := self._owner(slot)):
+            raise NoQuorum(
+                f"no member that can be reached runs the class: call node.shards(..., {self._name!r}) on one"
+            )
+        return owner
+
     def serves(self, slot: int, order: Order) -> bool:
         """Return whether this member takes an order for a slot."""
         return self._owner(slot) == self._kernel.id.name or (order.insists and not self._ring.own_metadata.is_leaving)
 
-    async def send(self, handler: str, order: Order, timeout: float, headers: Headers) -> Any:
+    async def send(self, handler: str, order: Order, headers: Headers, timeout: float) -> Any:
         """Send an order to the owner of its key or its first slot, and return the reply."""
         deadline, chain = inherited(now() + timeout)
         if chain:
@@ -84,10 +91,7 @@ class Routes:
         slot = self._store.slot(order.key) if order.key else order.slots[0]
         if order.insists or self._store.leader(slot) is None:
             await self._store.find_leaders([slot], SHARE * time_left(deadline))
-        if not (owner := self._owner(slot)):
-            raise NoQuorum(
-                f"no member that can be reached runs the shard: call node.shards(..., {self._name!r}) on one"
-            )
+        owner = self._present_owner(slot)
         try:
             address, timeout = self._owners[owner], time_left(deadline)
             return await self._kernel.call(address, handler, tuple(order), {}, timeout, UNTYPED, headers)
@@ -120,4 +124,4 @@ class Routes:
         """See `Shards.holders`."""
         slot = self._store.slot(key)
         await self._store.find_leaders([slot], SHARE * timeout)
-        return list(filter(None, dict.fromkeys([self._owner(slot), *await self._store.holders(slot)])))
+        return list(dict.fromkeys([self._present_owner(slot), *await self._store.holders(slot)]))

@@ -7,7 +7,7 @@ from collections.abc import Iterator, MutableMapping
 from functools import partial, reduce
 from typing import Any
 
-from clusterkit.errors import UsageError
+from clusterkit.errors import MessageTooLarge, UnsupportedPayload, UsageError
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import paced
 from clusterkit.shards.shard import Shard
@@ -147,11 +147,16 @@ class Rows(MutableMapping[str, Any]):
         """Pack the rows that were deleted, assigned or changed in place."""
         changes = dict(self._deleted)
         for key, value in self._values.items():
-            if cell := self._cells[key]:
-                if type(value) in SCALARS:
-                    continue
-                is_resized = key in self._lengths and self._lengths[key] != len(value)
-                if not is_resized and self._codec.is_unchanged(key, value, cell):
-                    continue
-            changes[key] = (self._codec.pack(value, self._versions.get(key, "")),)
+            try:
+                if not self._is_unchanged(key, value):
+                    changes[key] = (self._codec.pack(value, self._versions.get(key, "")),)
+            except (UnsupportedPayload, MessageTooLarge) as error:
+                text = str(error).replace("the type= that was given", "the V of Shard[V]")
+                error.args = (f"the row {key!r:.200} cannot be stored: {text}",)
+                raise
         return changes
+
+    def _is_unchanged(self, key: str, value: Any) -> bool:
+        if not (cell := self._cells[key]) or (key in self._lengths and self._lengths[key] != len(value)):
+            return False
+        return type(value) in SCALARS or self._codec.is_unchanged(key, value, cell)

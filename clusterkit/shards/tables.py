@@ -94,7 +94,7 @@ class Relay(GenServer):
     async def send(self, name: str, timeout: float, handler: str, *order: Any) -> Any:
         """See `Routes.send`."""
         headers = getattr(self.caller, "headers", None)
-        return await self._routes(name).send(handler, Order(*order), SHARE * timeout, headers)
+        return await self._routes(name).send(handler, Order(*order), headers, SHARE * timeout)
 
     @call(concurrent=True)
     async def group(self, name: str, timeout: float, slots: bytes, insists: bool) -> list[bytes]:

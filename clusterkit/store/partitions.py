@@ -83,7 +83,10 @@ class Partitions:
         if (service := self._ring.running_service) is None:
             return None
         part = self._first + slot
-        return self._me if part in service.member.leaders else service.router.last_leader(part)
+        if part in service.member.leaders:
+            return self._me
+        last = service.router.last_leader(part)
+        return None if last == self._me else last  # this member has handed the partition over since
 
     async def find_leaders(self, slots: Iterable[int], timeout: float) -> None:
         """Look for the present leaders of some slots."""

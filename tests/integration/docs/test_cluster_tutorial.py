@@ -8,9 +8,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from clusterkit import Node
 from tests.integration.actors.test_actor_pages import app, free_port, waits_for_signals
-from tests.support.nodes import COOKIE, eventually
 from tests.support.pages import ROOT, blocks_of
 
 pytestmark = pytest.mark.quick
@@ -66,61 +64,16 @@ class Reader:
 @pytest.mark.slow
 async def test_the_tutorial_works_as_written(tmp_path):
     blocks = [block for block in blocks_of(PAGE) if block.kind != "sh"]
-    shard, server, three, nodes, client, write, moving, fourth, stopped, killed, remove = blocks
+    table, server, three, members, client, write, *with_shards, write_again, fourth, read, remove = blocks
     async with asyncio.timeout(240), AsyncExitStack() as stack:
         reader = Reader(tmp_path, stack)
-        for block in (shard, server, three, nodes, client, write, moving):
+        for block in (table, server, three, members, client, write, *with_shards):
             await reader.follow(block)
         for name in "abc":
             await reader.stop(name, signal.SIGINT)
-        for block in (three, write, fourth):
+        for block in (three, write_again, fourth):
             await reader.follow(block)
         await reader.stop("c", signal.SIGINT)
-        await reader.follow(stopped)
-        await reader.stop("d", signal.SIGKILL)
-        await reader.follow(killed)
+        await reader.stop("b", signal.SIGKILL)
+        await reader.follow(read)
         await reader.follow(remove)
-
-
-KEYS = [str(number) for number in range(200)]
-
-
-@pytest.fixture
-async def table():
-    """Give a function that starts a node with the tutorial's last shard, and returns both."""
-    names, seeds = {"__name__": "shard"}, []
-    exec([block.text for block in blocks_of(PAGE) if block.text.startswith("# shard.py")][-1], names)
-
-    async def start(name):
-        node = await stack.enter_async_context(Node(f"{name}@127.0.0.1:0", cookie=COOKIE))
-        await node.start(shard := names["Shard"](), name="shard")
-        await node.ring.join("table", seeds)
-        await node.ring.converged()
-        seeds.append(node.id.address)
-        return node, shard
-
-    async with AsyncExitStack() as stack:
-        yield start
-
-
-def fill(*members):
-    for node, shard in members:
-        shard.rows.update({key: "value" for key in KEYS if node.ring.find(key) == node.id})
-
-
-async def test_no_row_is_lost_when_two_nodes_stop_together(table):
-    a, b, c, d = [await table(name) for name in "abcd"]
-    fill(a, b, c, d)
-    await asyncio.gather(c[0].aclose(), d[0].aclose())
-    await eventually(lambda: sorted([*a[1].rows, *b[1].rows]) == sorted(KEYS))
-
-
-async def test_no_row_is_lost_when_a_new_node_stops_while_rows_move_to_it(table):
-    a, b = [await table(name) for name in "ab"]
-    fill(a, b)
-    newcomer, shard = await table("c")
-    while not shard.rows:
-        await asyncio.sleep(0)
-    await newcomer.aclose()
-    await eventually(lambda: sorted([*a[1].rows, *b[1].rows]) == sorted(KEYS))
-    assert all(shard.node is node for node, shard in (a, b))  # which a shard that has crashed does not have

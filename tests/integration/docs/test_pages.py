@@ -31,7 +31,7 @@ ELSEWHERE = {
     "await node.run_until_signal()": "integration/actors/test_actor_pages.py",
     "async def test_": "unit/testing/test_examples_of_testing.py",
     "from tasks import thumbnail": "integration/jobs/test_work_command.py",
-    "from shard import": "integration/docs/test_cluster_tutorial.py",
+    "from table import": "integration/docs/test_cluster_tutorial.py",
     "from cart import": "integration/docs/test_tutorial.py",
     "from chat import": "integration/docs/test_streamed_chat.py",
     "from tasks import build_report": "integration/docs/test_hosting.py",
@@ -126,7 +126,7 @@ with TestClient(app) as client:
 GUIDES = [
     *("stopping", "actors", "actors-by-key", "locks", "web", "deployment", "membership", "cache", "registry"),
     *("testing", "telemetry", "scheduler", "portal", "types", "hash-ring", "clocks"),
-    *("settings", "backup", "sync", "topics", "store", "jobs", "recipes", "celery"),
+    *("settings", "backup", "sync", "topics", "store", "jobs", "recipes", "celery", "shards"),
 ]
 
 
