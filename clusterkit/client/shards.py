@@ -31,24 +31,25 @@ class ClientRouter:
         try:
             return cast("list[bytes]", await self._ask("group", (slots, insists), timeout))
         except CallError as error:
-            error.executed = "no"  # a question changes no row
+            error.executed = "no"  # this request changes no row
             raise
 
     async def holders(self, key: str, timeout: float) -> list[str]:
         """See `Shards.holders`."""
         return cast("list[str]", await self._ask("holders", (key,), timeout))
 
-    async def _ask(self, question: str, arguments: tuple[Any, ...], timeout: float, headers: Headers = None) -> Any:
+    async def _ask(self, method: str, arguments: tuple[Any, ...], timeout: float, headers: Headers = None) -> Any:
         deadline, member = now() + timeout, self._member
         others: list[NodeId | None] | None = None
         while (left := deadline - now()) > 0:
             try:
                 message = self._name, left, *arguments
-                reply = await self._kernel.call(Address(member, RELAY), question, message, {}, left, UNTYPED, headers)
+                reply = await self._kernel.call(Address(member, RELAY), method, message, {}, left, UNTYPED, headers)
             except (NoSuchServer, NodeDown) as error:
                 if error.executed != "no":
                     raise
-            else:
+                reply = False
+            if reply is not False:
                 self._member = member
                 return reply
             if not (others := [*await self._members(), None] if others is None else others):

@@ -9,8 +9,10 @@ A draft lives as long as something refers to it: an operation in flight, a waiti
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from weakref import WeakSet, WeakValueDictionary
 
+from clusterkit.runtime import now
 from clusterkit.store.partitions import Cell, Partitions, time_left
 from clusterkit.store.protocol.operations import OK, Outcome
 
@@ -53,6 +55,9 @@ class Draft:
         self._deadline = max(self._deadline, deadline)
         if change is not None:
             self.cell = change
+            for witness in self._drafts.witnesses or ():
+                if now() < witness.deadline:
+                    witness.drafts[self._key] = self
         if not self._is_sending:
             self._send()
 
@@ -88,7 +93,9 @@ class Draft:
 
 
 class Witness:
-    """Keeps the drafts that exist at any time during its life, so that a scan can add their changes to its rows."""
+    """Keeps the drafts that are written during its life, so that a scan can add their changes to its rows."""
+
+    deadline = inf  # of the scan; a request that is abandoned in the mailbox may keep the witness for longer
 
     def __init__(self, drafts: dict[str, Draft]) -> None:
         self.drafts = drafts
@@ -101,7 +108,7 @@ class Drafts:
         self.store = store
         self.in_flight = 0
         self._latest: WeakValueDictionary[str, Draft] = WeakValueDictionary()
-        self._witnesses: WeakSet[Witness] = WeakSet()
+        self.witnesses: WeakSet[Witness] = WeakSet()
 
     def get(self, key: str) -> Draft | None:
         """Return the draft of a row, unless there is none or it is void."""
@@ -111,12 +118,10 @@ class Drafts:
     def begin(self, slot: int, key: str) -> Draft:
         """Return a new draft of a row, which must be loaded before it is used."""
         draft = self._latest[key] = Draft(self, slot, key)
-        for witness in self._witnesses or ():
-            witness.drafts[key] = draft
         return draft
 
     def witness(self) -> Witness:
         """Return a new `Witness`."""
-        witness = Witness(dict(self._latest))
-        self._witnesses.add(witness)
+        witness = Witness({key: draft for key, draft in self._latest.items() if not draft.is_idle})
+        self.witnesses.add(witness)
         return witness

@@ -13,7 +13,7 @@ from typing import Any
 from clusterkit.actors.hosting.host import Host
 from clusterkit.actors.ref import TEMPORARY
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import MailboxFull, NoQuorum, UsageError
+from clusterkit.errors import NoQuorum, UsageError
 from clusterkit.hooks import Headers
 from clusterkit.kernel.address import Address, ChosenAddress
 from clusterkit.kernel.turns import inherited
@@ -96,8 +96,9 @@ class Routes:
             address, timeout = self._owners[owner], time_left(deadline)
             return await self._kernel.call(address, handler, tuple(order), {}, timeout, UNTYPED, headers)
         except TEMPORARY as error:
-            if error.executed != "no" or isinstance(error, MailboxFull):
+            if error.executed != "no":
                 raise
+            # A `CallError` would reach a client with ``executed="maybe"``, as the error of a handler's own call does.
             raise NoQuorum(f"the owner {owner} takes no calls: {error}", silent=(owner,)) from None
 
     def _check_callers(self, chain: tuple[str, ...]) -> None:

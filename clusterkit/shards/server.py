@@ -1,6 +1,6 @@
 """`Server`: finds the rows for the calls that one member takes, and answers when the store has confirmed them.
 
-A turn of the shard never waits for the store, because all other calls would wait too. A call whose rows must be read is
+A turn of the shard does not wait for the store, because all other calls would wait too. A call whose rows must be read is
 *parked*: it leaves the mailbox, and is put in again once they are there. An answer is held back after its turn.
 """
 
@@ -83,6 +83,7 @@ class Server:
                 return self._with_draft(job, slot, inbox)
         elif slots := bytes(slot for slot in order.slots if self._routes.serves(slot, order)):
             job.witness = self._drafts.witness()
+            job.witness.deadline = job.deadline
             self._reads.spawn(self._read_batch(job, slots, inbox, is_whole=has_index), "scan")
             return None
         self._reply(request, None)
@@ -138,7 +139,7 @@ class Server:
         job.newer = {
             key: draft
             for key, draft in job.witness.drafts.items()
-            if draft.is_loaded and not draft.is_void and draft.slot in slots and job.order.after < key <= (last or key)
+            if not draft.is_void and draft.slot in slots and job.order.after < key <= (last or key)
         }
         del job.witness
         cells = job.batch.cells | {key: draft.cell for key, draft in job.newer.items()}
@@ -156,7 +157,10 @@ class Server:
             job.draft.confirm(change, job.deadline, partial(self._answer, job))
 
     async def finish_scan(self, job: Job) -> None:
-        """Write the changes of a scan, have the drafts that it has seen confirmed, and then answer."""
+        """Write the changes of a scan, have the drafts that it has seen confirmed, and then answer.
+
+        Each change depends only on its own row. If the writes waited for the other rows, scans would queue up.
+        """
         keys = dict.fromkeys([*job.newer, *job.changes])
         verdicts: dict[str, Verdict] = {}
 

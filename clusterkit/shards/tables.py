@@ -11,7 +11,7 @@ from clusterkit.actors.handlers import call
 from clusterkit.actors.hosting.host import Host
 from clusterkit.actors.running.stopping import wait_until
 from clusterkit.core.backoff import Backoff
-from clusterkit.errors import ConfigError, NameInUse, NoSuchServer
+from clusterkit.errors import ConfigError, NameInUse
 from clusterkit.kernel.mailbox import Mailbox
 from clusterkit.runtime import Tasks, wait_for_event
 from clusterkit.shards.handle import Shards
@@ -78,33 +78,28 @@ class _Table:
 
 
 class Relay(GenServer):
-    """Offers a member's `Routes` to clients."""
+    """Offers a member's `Routes` to clients. The reply is False if this member has not opened the table."""
 
     mailbox = Mailbox(100_000, 1 << 30)  # it has a message for every call of a client that is under way
 
     def __init__(self, tables: dict[str, _Table]) -> None:
         self._tables = tables
 
-    def _routes(self, name: str) -> Routes:
-        if name not in self._tables:
-            raise NoSuchServer(f"{self.node.id.name} has not opened the shards {name!r}")
-        return self._tables[name].routes
-
     @call(concurrent=True)
     async def send(self, name: str, timeout: float, handler: str, *order: Any) -> Any:
         """See `Routes.send`."""
-        headers = getattr(self.caller, "headers", None)
-        return await self._routes(name).send(handler, Order(*order), headers, SHARE * timeout)
+        table, headers = self._tables.get(name), getattr(self.caller, "headers", None)
+        return table is not None and await table.routes.send(handler, Order(*order), headers, SHARE * timeout)
 
     @call(concurrent=True)
-    async def group(self, name: str, timeout: float, slots: bytes, insists: bool) -> list[bytes]:
+    async def group(self, name: str, timeout: float, slots: bytes, insists: bool) -> Any:
         """See `Routes.group`."""
-        return await self._routes(name).group(slots, insists, timeout)
+        return name in self._tables and await self._tables[name].routes.group(slots, insists, timeout)
 
     @call(concurrent=True)
-    async def holders(self, name: str, timeout: float, key: str) -> list[str]:
+    async def holders(self, name: str, timeout: float, key: str) -> Any:
         """See `Routes.holders`."""
-        return await self._routes(name).holders(key, timeout)
+        return name in self._tables and await self._tables[name].routes.holders(key, timeout)
 
 
 class Tables:

@@ -56,7 +56,7 @@ class Batch:
 
 
 class Partitions:
-    """The store ``name``, as the member ``me`` sees it. Operations raise as those of a `Store` do."""
+    """The store ``name``, as the member ``me`` sees it. Its methods raise the same errors as a `Store`."""
 
     def __init__(self, me: str, backend: Backend, name: str, copies: int, check: CopiesCheck) -> None:
         self.max_value = backend.max_value

@@ -28,7 +28,6 @@ ESSENTIALS = {
     "cast": "Exports a method of an actor whose sender does not wait.",
     "alarm": "Marks a method that runs at a saved time, even after a restart.",
     "Actors": "One actor with saved state for each key: `node.actors(Cart)`.",
-    "Shard": 'The base class of handlers for the rows of a replicated table: `node.shards(Index, "index")`.',
     "Ref": "A reference to one actor on any node: `await node.start(Cart())`.",
     "message": "Registers a class of your own, so that it can be sent and stored.",
     "Store": 'Shared values by key: `node.store("carts")`.',

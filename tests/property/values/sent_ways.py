@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
+from itertools import count
 from typing import Any, NamedTuple
 
 from clusterkit import (
@@ -18,6 +19,7 @@ from clusterkit import (
     JobFailed,
     LoadFailed,
     NotSaved,
+    Shard,
     UnsupportedPayload,
     call,
     cast,
@@ -30,6 +32,7 @@ from tests.property.values.sent_programs import Program
 from tests.support.nodes import eventually
 
 HOST, OTHER = "b", "a"
+TABLES = count()
 WAYS = defaultdict(list)
 """By capability."""
 
@@ -251,6 +254,56 @@ async def step_result(trip):
 
     await run_job(trip, steps, retries=1, backoff=0.01)
     yield trip.received.pop()
+    yield trip.received.pop()
+
+
+def table(trip):
+    """Open a table that the host runs, and return the handle of the other side."""
+
+    class Table(Shard[trip.kind]):
+        @call
+        async def take(self, key: str, value: trip.kind) -> None:
+            trip.received.append(value)
+
+        @call
+        async def give(self, key: str = "") -> trip.kind:
+            return trip.new()
+
+        @call
+        async def keep(self, key: str) -> None:
+            self.rows[key] = trip.new()
+
+        @call
+        async def show(self, key: str = "") -> None:
+            trip.received.extend([self.rows["key"]] if "key" in self.rows else [])
+
+    name = f"table{next(TABLES)}"
+    trip.host.shards(Table, name)
+    options = {"hold": False} if trip.via is trip.sim[OTHER] else {}
+    return trip.via.shards(Table, name, **options)
+
+
+@way("shards", "args[1]")
+async def argument_of_a_shard(trip):
+    await table(trip).proxy.take("key", trip.new())
+    yield trip.received.pop()
+
+
+@way("shards", "reply")
+async def reply_of_a_shard(trip):
+    handle = table(trip)
+    yield await handle.proxy.give("key")
+    yield (await handle.call_all("give"))[0]
+
+
+@way("shards", "value")
+async def row(trip):
+    handle = table(trip)
+    await handle.proxy.keep("key")
+    trip.spoil()
+    await handle.proxy.show("key")
+    yield trip.received.pop()
+    await handle.call_all("show")
     yield trip.received.pop()
 
 

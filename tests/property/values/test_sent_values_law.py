@@ -21,7 +21,7 @@ from tests.property.values.sent_programs import Program, programs
 from tests.property.values.sent_ways import HOST, OTHER, WAYS, Trip, error_attribute
 from tests.support.marks import long
 
-EXAMPLES = {"messages": 100, "store": 25, "cache": 15, "jobs": 10, "by key": 20, "restart": 2}
+EXAMPLES = {"shards": 25, "messages": 100, "store": 25, "cache": 15, "jobs": 10, "by key": 20, "restart": 2}
 PLACES = "own node", "another node", "client"
 GROWS = """@dataclass
 class Grows:
