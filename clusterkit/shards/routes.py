@@ -75,7 +75,7 @@ class Routes:
     def _present_owner(self, slot: int) -> str:
         if not (owner := self._owner(slot)):
             raise NoQuorum(
-                f"no member that can be reached runs the class: call node.shards(..., {self._name!r}) on one"
+                "no member that can be reached runs the class: none has called node.shards, or its init has failed"
             )
         return owner
 
@@ -108,7 +108,7 @@ class Routes:
             if actor == self._name and (self.is_held if member == self._kernel.id.name else member in self._owners):
                 raise UsageError(
                     f"the shard {self._name!r} cannot wait for a call to its own table: make that call from the"
-                    " handler's caller, or in self.create_task"
+                    " handler's caller, from a job, or in self.create_task"
                 )
 
     async def group(self, slots: bytes, insists: bool, timeout: float) -> list[bytes]:

@@ -91,7 +91,9 @@ class Rows(MutableMapping[str, Any]):
         if not self.is_open:
             raise UsageError("the handler that had these rows has ended: a task must call the table for its own rows")
         if self._key is not None and key != self._key:  # other rows may be elsewhere, and would seem to be missing
-            raise UsageError(f"a handler for the key {self._key!r:.200} can use only that row: call_all reads several")
+            raise UsageError(
+                f"a handler for the key {self._key!r:.200} has only that row: no call changes two rows together"
+            )
 
     def __repr__(self) -> str:
         return f"<{len(self._cells)} of the rows of a table>"
@@ -151,7 +153,7 @@ class Rows(MutableMapping[str, Any]):
                 if not self._is_unchanged(key, value):
                     changes[key] = (self._codec.pack(value, self._versions.get(key, "")),)
             except (UnsupportedPayload, MessageTooLarge) as error:
-                text = str(error).replace("the type= that was given", "the V of Shard[V]")
+                text = str(error).replace("the type= that was given", "the type in the class's base, Shard[...]")
                 error.args = (f"the row {key!r:.200} cannot be stored: {text}",)
                 raise
         return changes

@@ -1,9 +1,11 @@
 """`Server`: finds the rows for the calls that one member takes, and answers when the store has confirmed them.
 
-A turn of the shard does not wait for the store, because all other calls would wait too. A call whose rows must be read is
-*parked*: it leaves the mailbox, and is put in again once they are there. An answer is held back after its turn.
+A turn of the shard does not wait for the store, because all other calls would wait too. A call whose rows must be read
+is *parked*: it leaves the mailbox, and is put in again once they are there. An answer is held back after its turn. Only
+a scan that changes very many rows stays in its turn until most of them are written.
 """
 
+import asyncio
 from functools import partial
 from typing import Any
 
@@ -12,7 +14,7 @@ from clusterkit.kernel.exceptions import after_start
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.request import Request
-from clusterkit.runtime import Tasks, paced
+from clusterkit.runtime import Tasks, wait_for_event
 from clusterkit.shards.drafts import Draft, Drafts, Verdict, Witness
 from clusterkit.shards.orders import SHARE, Order, Scanned
 from clusterkit.shards.routes import Routes
@@ -22,6 +24,8 @@ from clusterkit.values.signatures import UNTYPED
 from clusterkit.wire.messages import Code
 
 _NONE = encode(None)
+_WINDOW = 250  # writes of a scan in flight; thousands would live long enough to cause full garbage collections
+_LONGEST_WAIT, _SHORTEST_WAIT = 1.0, 0.001  # seconds for a window; the second applies once a partition seems to hang
 
 
 class Job:
@@ -163,15 +167,21 @@ class Server:
         """
         keys = dict.fromkeys([*job.newer, *job.changes])
         verdicts: dict[str, Verdict] = {}
+        caught_up, timeout = asyncio.Event(), _LONGEST_WAIT
 
         def decided(key: str, verdict: Verdict) -> None:
             verdicts[key] = verdict
+            if len(verdicts) % _WINDOW == 0:
+                caught_up.set()
             if len(verdicts) == len(keys):
                 self._answer_scan(job, verdicts)
 
         if not keys:
             self._answer_scan(job, verdicts)
-        async for key in paced(keys):
+        for sent, key in enumerate(keys):
+            if sent and sent % _WINDOW == 0:
+                timeout = timeout if await wait_for_event(caught_up, timeout) else _SHORTEST_WAIT
+                caught_up.clear()
             if (draft := job.newer.get(key)) is None:
                 draft = self._drafts.begin(self._store.slot(key), key)
                 draft.load(job.batch.cells[key], job.batch.versions[key])

@@ -121,7 +121,10 @@ class Tables:
         self._node.kernel.check_loop()
         table = self._tables.get(name) or self._open(cls, name, hold=hold is None or hold)
         if table.cls is not cls:
-            raise NameInUse(f"the shards {name!r} are of the class {table.cls.__name__}, not {cls.__name__}")
+            raise NameInUse(
+                f"this node has opened the shards {name!r} with another class, {table.cls.__qualname__}. To use a new"
+                " definition of a class, open a new node: its rows stay if another member or a storage has them"
+            )
         if hold not in (None, table.routes.is_held):
             raise ConfigError(f"the shards {name!r} are open with hold={not hold}: pass hold={hold} to the first call")
         return Shards(self._node.kernel, cls, name, table.routes)

@@ -83,7 +83,7 @@ async def test_members_and_a_client_share_the_rows_with_the_store_of_the_same_na
             table = user.shards(Lists, "lists")
             assert await table.call(Lists.add, "ada", number=number) == list(range(number + 1))
         await sim["c"].store("lists", type=list[int]).put("bob", [7], ttl=60)
-        assert await table.proxy.add("bob") == [7, 1]
+        assert await table.proxy.add(number=1, key="bob") == [7, 1]
 
         assert (await sim["c"].store("lists").item("bob")).ttl is not None
         rows = {key: row for part in await table.call_all(Lists.everything) for key, row in part.items()}
@@ -316,9 +316,11 @@ async def test_a_mistake_of_the_caller_is_refused():
             await table.call(Newer.helper, "ada")
         with pytest.raises(TypeError, match="add"):
             await table.proxy.add("ada", 1, 2)
-        for key in (7, "", "k" * 1_025):
-            with pytest.raises(ConfigError):
-                await table.proxy.add(key)
+        for arguments in ([], [7], [""]):
+            with pytest.raises(ArgumentError, match="call_all"):
+                await table.proxy.add(*arguments)
+        with pytest.raises(ConfigError):
+            await table.proxy.add("k" * 1_025)
         with deadline(0), pytest.raises(CallTimeout) as raised:
             await table.proxy.add("ada")
         assert raised.value.executed == "no"
@@ -343,6 +345,16 @@ async def test_a_class_with_a_handler_that_a_shard_cannot_have_is_refused(name, 
 
     with pytest.raises(TypeError, match=f"Wrong.{name}"):
         type("Wrong", (Shard,), {name: export(handler)})
+
+
+@pytest.mark.parametrize(
+    "body", [{"rows": {}}, {"__annotations__": {"rows": dict}}, {"merge": Lists.read}, {"row_added": asyncio.sleep}]
+)
+async def test_a_class_with_its_own_rows_or_an_async_hook_is_refused(body):
+    with pytest.raises(TypeError, match="Wrong"):
+        type("Wrong", (Shard,), body)
+    with pytest.raises(UsageError, match="delete that line"):
+        Lists().rows = {}
 
 
 async def test_a_table_is_opened_once_with_one_class():
