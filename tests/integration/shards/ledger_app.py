@@ -45,7 +45,6 @@ async def open_everywhere(nodes: list[Node]) -> list[Shards[Ledger]]:
     ledgers, names = [node.shards(Ledger, "ledger") for node in nodes], {node.id.name for node in nodes}
     async with asyncio.timeout(60):
         for ledger in ledgers:
-            await ledger.proxy.entries("any")
             while {(await ledger.holders(str(number)))[0] for number in range(100)} != names:
                 await asyncio.sleep(0.01)
     return ledgers
