@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from clusterkit import CallError, ClusterError
+from clusterkit import CallError, CallTimeout, ClusterError
 from clusterkit.testing import simulate
 from tests.simulation.shards.lists import TABLE, Lists
 from tests.simulation.shards.lists_bugs import BUGS, plant
@@ -150,6 +150,21 @@ async def test_a_scan_does_not_conflict_with_the_calls_of_its_own_member():
 
         assert await scanning == [[len(KEYS)]], "the scan has failed"
         assert await table.call(Lists.read, "key0") == [0, 1, 2]
+
+
+@pytest.mark.simulation
+async def test_a_scan_that_has_timed_out_leaves_no_old_rows_for_later_scans():
+    async with three_members() as (cluster, owner, other):
+        table = cluster.handles[owner]
+        late = asyncio.gather(table.with_(timeout=0.5).call_all(Lists.count), return_exceptions=True)
+        await asyncio.sleep(0.001)
+        await table.call(Lists.read, "key0", 1)
+        [error] = await late  # its traceback refers to the scan
+        assert isinstance(error, CallTimeout)
+
+        await table.call(Lists.append, "key0", 1)
+        await cluster.sim[other].store(TABLE).put("key0", [0, 1, 2])
+        assert await table.call_all(Lists.append_and_count, 3) == [len(KEYS)]
 
 
 @pytest.mark.simulation

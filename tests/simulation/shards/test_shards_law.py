@@ -7,8 +7,8 @@ from tests.simulation.shards.lists_bugs import plant
 from tests.simulation.shards.shards_law import violations
 from tests.support.marks import long
 
-QUICK = [1, 4]
-SLOW = [0, 2, 3, 5, 6, 7]
+QUICK = [12, 13]
+SLOW = [0, 1, 2, 4, 5, 7, 11, 14]
 
 
 @pytest.mark.law
@@ -25,8 +25,13 @@ def test_calls_are_linearizable_and_fail_only_in_faults(seed):
     assert violations(seed) == []
 
 
-RULES = {  # for some planted bugs, the rule that they break and a seed that shows it
-    "a write ignores the version": ("fresh", 0),
+RULES = {  # for some of the bugs of test_shard_faults.py, the rule that they break and a seed that shows it
+    "a write ignores the version": ("one history", 11),
+    "a conflict counts as written": ("one history", 11),
+    "a scan repeats written rows": ("once", 11),
+    "a change in place is missed": ("fresh", 13),
+    "a cursor skips a row": ("fresh", 13),
+    "a cursor repeats a row": ("once", 13),
 }
 
 
