@@ -1,7 +1,7 @@
 """Runs a shard as an ordinary actor, whose handlers get rows and whose replies wait for the store.
 
 The calls of the table arrive under a second name of the mailbox, and carry an `Order`. Hooks, telemetry and
-``self.caller`` see them as ordinary calls. A message for the actor's own name gets no rows.
+``self.caller`` see them as ordinary calls. A call to the actor's own name is refused.
 """
 
 from collections.abc import Awaitable, Callable
@@ -61,7 +61,12 @@ class ShardDispatcher(Dispatcher):
     async def _serve(self, request: Request, run: Callable[[Request], Awaitable[Any]]) -> Any:
         inbox, codec, server = self._process.mailbox, self.codec, self.server
         if (request.call.address.to if request.link is None else request.to) in (inbox.name, inbox.serial):
-            return await run(request)
+            advice = f"call it through node.shards or client.shards, or read the store {inbox.name!r}"
+            return self._refused(
+                request, Code.NO_METHOD, f"{inbox.name} is a shard, which takes no direct calls: {advice}"
+            )
+        if request.handler not in self._table:
+            return self._refused(request, Code.NO_METHOD, self._no_handler())
         if self._nobody_waits(request):
             self._kernel.counters["expired"] += 1
             return None

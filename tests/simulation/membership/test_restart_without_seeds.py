@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from clusterkit import GenServer, Node, call
+from clusterkit import Config, GenServer, Node, call
 from clusterkit.gossip.driver import REDIAL, REDIALLED, Driver
 from clusterkit.testing import SimCluster, simulate
 from clusterkit.transport.link import Link
@@ -79,6 +79,15 @@ def test_a_node_that_is_really_alone_creates_its_store_within_the_default_timeou
         await node.store("stock").put("pears", 7)
 
     run(story)
+
+
+@pytest.mark.simulation
+async def test_the_wait_does_not_count_against_a_short_default_timeout():
+    async with SimCluster(1, config=Config(call_timeout=0.5)) as sim:
+        sim.crash("a", reset=True)
+        node = await sim.start("a", seeds=[])
+        assert node.ring.awaits_callers
+        assert await node.store("stock").increment("pears") == 1
 
 
 def test_a_node_that_no_ring_can_find_does_not_wait():

@@ -310,8 +310,9 @@ async def test_a_mistake_of_the_caller_is_refused():
 
     async with cluster() as sim, client_of(sim) as client:
         table = client.shards(Newer, "lists")
-        with pytest.raises(NoSuchMethod, match="added_later"):
+        with pytest.raises(NoSuchMethod, match="added_later") as raised:
             await table.proxy.added_later("ada")
+        assert raised.value.executed == "no"
         with pytest.raises(ArgumentError, match="not exported"):
             await table.call(Newer.helper, "ada")
         with pytest.raises(TypeError, match="add"):
@@ -324,7 +325,7 @@ async def test_a_mistake_of_the_caller_is_refused():
         with deadline(0), pytest.raises(CallTimeout) as raised:
             await table.proxy.add("ada")
         assert raised.value.executed == "no"
-        with pytest.raises(UsageError, match=r"node\.shards"):
+        with pytest.raises(NoSuchMethod, match=r"node\.shards"):
             await client.ref(Lists, "lists").proxy.add("ada")
 
         await client.store("lists").put("bob", "no list")
