@@ -11,7 +11,7 @@ from clusterkit.actors.handlers import call
 from clusterkit.actors.hosting.host import Host
 from clusterkit.actors.running.stopping import wait_until
 from clusterkit.core.backoff import Backoff
-from clusterkit.errors import ConfigError, NameInUse
+from clusterkit.errors import ConfigError, NameInUse, NoSuchMethod
 from clusterkit.kernel.mailbox import Mailbox
 from clusterkit.runtime import Tasks, wait_for_event
 from clusterkit.shards.handle import Shards
@@ -23,6 +23,7 @@ from clusterkit.shards.server import Server
 from clusterkit.shards.shard import S, Shard, check_shard, row_type
 from clusterkit.store.names import check_store_type
 from clusterkit.store.stores import Stores
+from clusterkit.wire.messages import Code
 
 logger = logging.getLogger("clusterkit.shards")
 
@@ -89,7 +90,10 @@ class Relay(GenServer):
     async def send(self, name: str, timeout: float, handler: str, *order: Any) -> Any:
         """See `Routes.send`."""
         table, headers = self._tables.get(name), getattr(self.caller, "headers", None)
-        return table is not None and await table.routes.send(handler, Order(*order), headers, SHARE * timeout)
+        try:
+            return table is not None and await table.routes.send(handler, Order(*order), headers, SHARE * timeout)
+        except NoSuchMethod as error:  # as this handler's own error, it would get ``executed="maybe"``
+            return self.node.kernel.fail(self.caller, Code.NO_METHOD, str(error), maybe=error.executed != "no")
 
     @call(concurrent=True)
     async def group(self, name: str, timeout: float, slots: bytes, insists: bool) -> Any:

@@ -18,6 +18,7 @@ from tests.integration.support.store_members import ROOT, TIMEOUT
 from tests.support.nodes import COOKIE, QUICK, eventually
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("is_client", [False, True], ids=["node", "client"])
 def test_threads_call_a_table_through_the_blocking_api(is_client):
     with sync.Node("shop", config=QUICK) as node, sync.connect("shop", config=QUICK) as client:
