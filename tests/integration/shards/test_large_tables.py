@@ -18,6 +18,7 @@ CASES = {
 
 
 @pytest.mark.long
+@pytest.mark.weekly
 @pytest.mark.timeout(1_800)
 @pytest.mark.parametrize(("kind", "cls", "rows", "rewrites"), CASES.values(), ids=CASES)
 async def test_scans_of_a_large_table_fail_no_call_lock_or_probe(make_servers, kind, cls, rows, rewrites):
