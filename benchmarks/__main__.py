@@ -62,7 +62,7 @@ BENCHMARKS = {
     "growth": Benchmark("message_path ring", RIVALS, 35),
     "actors-by-key": Benchmark("actors_per_key", RIVALS, 65, needs_python312=True),
     "store": Benchmark("store", RIVALS, 135),
-    "shards": Benchmark("shards", RIVALS, 90),
+    "shards": Benchmark("shards", RIVALS, 125),
     "watches": Benchmark("store.watches", RIVALS, 45),
     "databases": Benchmark("store.databases", RIVALS, 55),
     "writers": Benchmark("store.writers", RIVALS, 70),
