@@ -25,6 +25,7 @@ LOGGERS = (
         "ring",
         "scheduler",
         "services",
+        "shards",
         "store",
         "sync",
         "telemetry",

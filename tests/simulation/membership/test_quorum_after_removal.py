@@ -20,13 +20,13 @@ async def removed_node(sim):
 async def test_the_smaller_side_of_a_split_has_no_quorum_from_its_removal_until_its_return():
     async with SimCluster(5, config=Config(auto_remove_after=10)) as sim:
         ring, in_callback = sim["e"].ring, []
-        ring.on(MemberRemoved, lambda _: in_callback.append(ring.quorum()))
+        ring.on(MemberRemoved, lambda event: in_callback.append((event.member.name, ring.quorum())))
         sim.partition(["a", "b", "c"], ["d", "e"])
         await asyncio.sleep(30)
         sim.heal()
         await asyncio.sleep(15)
         assert [node.id.name for node in sim.running if node.ring.quorum()] == list("abcde")
-        assert in_callback == [False]
+        assert in_callback[0] == ("e", False)  # after its return, it may also hear of the removal of d
 
 
 async def test_a_removed_node_has_no_quorum_until_a_member_accepts_it():

@@ -39,7 +39,7 @@ EXEMPTIONS = {
         "Jobs.schedules": "after job limit",
     },
     "only the library calls it": {
-        "Stores": "find holding",
+        "Stores": "find holding merge_with partitions",
         "Subscription": "hold put put_gap receive release wake",
         "Jobs": "ask_index count_expired declare drain lingering measure stop_working",
     },
