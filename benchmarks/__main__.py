@@ -11,7 +11,6 @@ benchmark's settings, run its own command, which takes --help.
 
 import argparse
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -32,7 +31,6 @@ class Benchmark(NamedTuple):
     command: str
     group: str
     seconds: int
-    needs_python312: bool = False
 
 
 BENCHMARKS = {
@@ -60,7 +58,7 @@ BENCHMARKS = {
     "pools": Benchmark("pools", RIVALS, 90),
     "cores": Benchmark("cores", RIVALS, 90),
     "growth": Benchmark("message_path ring", RIVALS, 35),
-    "actors-by-key": Benchmark("actors_per_key", RIVALS, 65, needs_python312=True),
+    "actors-by-key": Benchmark("actors_per_key", RIVALS, 65),
     "store": Benchmark("store", RIVALS, 135),
     "shards": Benchmark("shards", RIVALS, 125),
     "watches": Benchmark("store.watches", RIVALS, 45),
@@ -96,9 +94,9 @@ def say(line: str) -> None:
     print(line, file=sys.stderr, flush=True)
 
 
-def run(benchmark: Benchmark, python: str, *, write: bool) -> str | None:
+def run(benchmark: Benchmark, *, write: bool) -> str | None:
     """Run one benchmark, and end all processes that it started. Return why it failed, if it did."""
-    command = [python, "-m", *f"benchmarks.{benchmark.command}".split(), *(["--write"] if write else [])]
+    command = [sys.executable, "-m", *f"benchmarks.{benchmark.command}".split(), *(["--write"] if write else [])]
     # Without cached bytecode, every process would compile clusterkit, and that would be counted in its start.
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
     timeout = 60 + TIMEOUT_FACTOR * benchmark.seconds
@@ -118,13 +116,13 @@ def run(benchmark: Benchmark, python: str, *, write: bool) -> str | None:
             os.killpg(child.pid, signal.SIGKILL)
 
 
-def run_all(names: list[str], python312: str, *, write: bool) -> list[str]:
+def run_all(names: list[str], *, write: bool) -> list[str]:
     """Run the benchmarks one after another, and return the names of those that failed."""
     say(f"This takes about {sum(BENCHMARKS[name].seconds for name in names) / 60:.1f} minutes on an idle machine.")
     failed = []
     for name in names:
         benchmark, start = BENCHMARKS[name], time.monotonic()
-        failure = run(benchmark, python312 if benchmark.needs_python312 else sys.executable, write=write)
+        failure = run(benchmark, write=write)
         say(f"{name}: {f'FAILED ({failure})' if failure else 'done'} after {time.monotonic() - start:.0f} s")
         if failure:
             failed.append(name)
@@ -154,12 +152,9 @@ def main() -> None:
         "--compare", nargs=2, type=Path, metavar="FILE", help="compare two outputs; one may be the page"
     )
     parser.add_argument("--redraw", action="store_true", help="only update the charts and the README, as --write does")
-    parser.add_argument("--python312", metavar="PYTHON", default=sys.executable, help="an interpreter that has casty")
     options = parser.parse_args()
     if unknown := [name for name in options.names if name not in (*BENCHMARKS, RIVALS, OTHERS)]:
         parser.error(f"unknown table {unknown[0]!r}; the tables are {', '.join(BENCHMARKS)}")
-    if not (python312 := shutil.which(options.python312)):
-        parser.error(f"--python312: {options.python312} is not a program")
     if options.compare:
         try:
             text, agree = ratios.compare(*(path.read_text(encoding="utf-8") for path in options.compare))
@@ -170,7 +165,7 @@ def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     wanted = options.names or [RIVALS, OTHERS]
     names = [name for name, each in BENCHMARKS.items() if name in wanted or each.group in wanted]
-    failed = [] if options.redraw else run_all(names, str(Path(python312).absolute()), write=options.write)
+    failed = [] if options.redraw else run_all(names, write=options.write)
     if options.write or options.redraw:
         redraw()
     if failed:

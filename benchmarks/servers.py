@@ -57,9 +57,8 @@ def how_to_install(name: str) -> str:
     """Return the message for a missing program or distribution."""
     if name in PROGRAMS:
         return f"{name} is not installed. On Debian or Ubuntu, run: apt-get install {PROGRAMS[name].debian_package}"
-    python = "with Python 3.12 or later" if name == "casty" else "with that Python"
     return (
-        f"{name} is not installed for {sys.executable}. Run this in the checkout, {python}: pip install -e '.[bench]'"
+        f"{name} is not installed for {sys.executable}. Run this in the checkout, with that Python: pip install -e '.[bench]'"
     )
 
 

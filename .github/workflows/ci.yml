@@ -21,7 +21,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 360
     container:
-      image: python:3.11-bookworm # .ci/run installs Debian's packages
+      image: python:3.15-bookworm # .ci/run installs Debian's packages
       options: --init --privileged # tests kill processes that have children, and create namespaces
     env:
       WITH_RELEASE: ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
@@ -52,7 +52,7 @@ jobs:
       fail-fast: false
       matrix:
         system: [ubuntu-latest, macos-latest]
-        python: ["3.11", "3.x"] # the oldest, and the newest release
+        python: ["3.15", "3.x"] # the oldest, and the newest release
     runs-on: ${{ matrix.system }}
     timeout-minutes: 30
     steps:

@@ -1,4 +1,4 @@
-"""Actors by key compared with casty's: ``python -m benchmarks.actors_per_key``. casty needs Python 3.12 or later.
+"""Actors by key compared with casty's: ``python -m benchmarks.actors_per_key``.
 
 Each system runs three members on this machine with its default settings, and keeps three replicas of each state in memory.
 One member makes the calls, and only to keys that run on the other two.

@@ -41,7 +41,7 @@ class Ours:
 
     async def watch(
         self, prefix: str, on_value: Callable[[Any], object], *, is_key: bool = False
-    ) -> AsyncGenerator[None, None]:
+    ) -> AsyncGenerator[None]:
         """Yield once the watch is open, and then pass on each new value."""
         async with self._store.watch(key=prefix) if is_key else self._store.watch(prefix) as changes:
             while not isinstance(await anext(changes), Synced):
@@ -64,7 +64,7 @@ class Etcd:
 
     async def watch(
         self, prefix: str, on_value: Callable[[Any], object], *, is_key: bool = False
-    ) -> AsyncGenerator[None, None]:
+    ) -> AsyncGenerator[None]:
         """Yield once the watch is open, and then pass on each new value."""
         client, first = self._client, prefix.encode()
         state = await (client.get_range(first, first + b"\0") if is_key else client.get_prefix(first))

@@ -1,24 +1,19 @@
 """Reads the parameters of handlers and other user functions without evaluating their annotations.
 
-Since Python 3.14, annotations are evaluated when they are read. While a class is being created, its own name and later
+Annotations are evaluated when they are read. While a class is being created, its own name and later
 names in the module are still undefined, and names imported only for type checkers are never defined.
 `inspect.signature` would raise `NameError` for them, so we ask it to leave annotations as strings.
 """
 
 import inspect
+from annotationlib import Format
 from collections.abc import Callable
-from importlib import import_module
 from typing import Any
-
-try:
-    _AS_TEXT: dict[str, Any] = {"annotation_format": import_module("annotationlib").Format.STRING}
-except ModuleNotFoundError:  # before Python 3.14 nothing is evaluated
-    _AS_TEXT = {}
 
 
 def signature_of(function: Callable[..., Any], **options: Any) -> inspect.Signature:
     """Like `inspect.signature`, but without evaluating the annotations."""
-    return inspect.signature(function, **options, **_AS_TEXT)  # noqa: TID251 - the one use
+    return inspect.signature(function, **options, annotation_format=Format.STRING)  # noqa: TID251 - the one use
 
 
 def positional(function: Callable[..., Any]) -> int:

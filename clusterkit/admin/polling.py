@@ -30,7 +30,7 @@ class StreamItem(NamedTuple):
     can_wait: bool = False
 
 
-Items = AsyncGenerator[StreamItem | None, None]
+Items = AsyncGenerator[StreamItem | None]
 """The source of a stream. Its first element is None, which says that the source has begun."""
 
 

@@ -19,7 +19,6 @@ from typing import Any, TypeVar
 from clusterkit.client.protocol import MOVED, PING
 from clusterkit.client.serving import ServingNode
 from clusterkit.errors import ClusterError, NodeDown
-from clusterkit.introspection.loops import task_of
 from clusterkit.kernel.losses import UNCONFIRMED
 from clusterkit.keyed.relayed import Relayed, RelayedCast
 from clusterkit.transport.link import Link
@@ -54,7 +53,7 @@ class KeyRelay:
         For a cast, ``cast`` has the fields of a `RelayedCast`. Raises `NodeDown` with the reason `MOVED` if the client
         recalls the request.
         """
-        task = task_of(self._node.kernel.loop)
+        task = asyncio.current_task(self._node.kernel.loop)
         assert task is not None
         relayed = Relayed(link.peer.name, task)
         self._open[relayed] = None

@@ -42,7 +42,7 @@ class GeneratorBlock(AbstractContextManager[T], ContextDecorator):
 
     def __init__(self, start: Callable[[], Any]) -> None:
         self._start = start
-        self._generator: Generator[T, None, None] = start()
+        self._generator: Generator[T] = start()
 
     def _recreate_cm(self) -> Self:
         return type(self)(self._start)
@@ -76,7 +76,7 @@ class AsyncGeneratorBlock(AbstractAsyncContextManager[T], AsyncContextDecorator)
 
     def __init__(self, start: Callable[[], Any]) -> None:
         self._start = start
-        self._generator: AsyncGenerator[T, None] = start()
+        self._generator: AsyncGenerator[T] = start()
 
     def _recreate_cm(self) -> Self:
         return type(self)(self._start)

@@ -1,46 +1,10 @@
-"""Better messages for two mistakes that Python itself reports: a plain ``with``, and an unknown keyword.
-
-Both remain a `TypeError`, and neither changes a signature or what a type checker sees.
-"""
+"""A better message for an unknown keyword. It remains a `TypeError`, and a type checker sees the same signature."""
 
 from collections.abc import Callable, Collection
 from functools import wraps
 from typing import Any, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., Any])
-
-
-class NeedsAsyncWithError(TypeError, AttributeError):
-    """A `TypeError` for ``with``, and an `AttributeError` for `hasattr`."""
-
-
-class AsyncOnly:
-    """The ``__enter__`` of an asynchronous context manager. Its error suggests ``blocking`` for synchronous code.
-
-    This is a descriptor and not a method, because libraries that accept both kinds of context manager choose by
-    `hasattr`. For those libraries, an object still lacks ``__enter__``. And `contextlib.AbstractContextManager` also
-    asks for ``__exit__``.
-
-    From Python 3.14, ``with`` looks for ``__exit__`` first, so the error is Python's own. That one suggests
-    ``async with`` too, but not ``blocking``.
-    """
-
-    def __init__(self, blocking: str) -> None:
-        self._blocking = blocking
-
-    def __set_name__(self, owner: type, _name: str) -> None:
-        self._owner = owner
-
-    def __get__(self, instance: object, owner: type) -> object:
-        later_bases = super(self._owner, owner if instance is None else instance)
-        if (of_mixin := getattr(later_bases, "__enter__", None)) is not None:
-            return of_mixin
-        if instance is None:  # a program may read every name in ``dir(cls)``
-            return self
-        raise NeedsAsyncWithError(
-            f"{owner.__name__} is an asynchronous context manager: write `async with`."
-            f" In code without an event loop, use {self._blocking}"
-        )
 
 
 def suggests_keywords(settings: Collection[str] = (), *, of_node: Collection[str] = ()) -> Callable[[F], F]:
@@ -50,7 +14,7 @@ def suggests_keywords(settings: Collection[str] = (), *, of_node: Collection[str
     """
 
     def decorate(function: F) -> F:
-        code = function.__code__  # `inspect.signature` would evaluate the lazy annotations of Python 3.14
+        code = function.__code__  # `inspect.signature` would evaluate the annotations
         known = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
 
         @wraps(function)

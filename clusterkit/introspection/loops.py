@@ -1,19 +1,11 @@
 """The state of an event loop that asyncio does not publish."""
 
 import asyncio
-import sys
 from collections.abc import Callable, Iterable
-from contextvars import Context
 from typing import Any
 
 running_loop: Callable[[], asyncio.AbstractEventLoop | None] = asyncio._get_running_loop
 """Returns the loop of this thread, or None. It is in ``asyncio.__all__``, despite its name."""
-
-_CURRENT_TASKS = vars(asyncio.tasks).get("_current_tasks") if sys.version_info < (3, 12) else None
-task_of: Callable[[asyncio.AbstractEventLoop], asyncio.Task[Any] | None] = (
-    asyncio.current_task if _CURRENT_TASKS is None else _CURRENT_TASKS.get
-)
-"""Returns the task that a loop is running, or None. Before Python 3.12, `asyncio.current_task` is not written in C."""
 
 enter_task: Any = getattr(asyncio.tasks, "_enter_task", None)
 leave_task: Any = getattr(asyncio.tasks, "_leave_task", None)
@@ -26,12 +18,6 @@ run_callback: Callable[[asyncio.Handle], None] = asyncio.Handle._run
 def may_have_ready_callbacks(loop: asyncio.AbstractEventLoop) -> bool:
     """Return False if no callback is waiting for the loop's next iteration. Only asyncio's own loops show that."""
     return bool(getattr(loop, "_ready", True))
-
-
-def context_of(handle: Any) -> Context:
-    """Return the context of a handle. asyncio has a public method for it since Python 3.12."""
-    context: Context = handle._context
-    return context
 
 
 def mark_scheduled(timer: Any, *, is_scheduled: bool) -> None:

@@ -18,7 +18,7 @@ def runs_tests() -> bool | None:
     The result is None if the stack does not tell: outside the main thread, in a greenlet, or while Python is exiting.
     """
     if threading.current_thread() is not threading.main_thread():
-        return None  # CPython 3.11 may return freed memory for the frames of another thread that is running
+        return None  # the frames of another thread cannot be read safely while it runs
     functions = {function for function, _ in _main_stack()}
     if functions.intersection((*_PYTEST, _UNITTEST)) or runs_django_tests():
         return True

@@ -1,11 +1,10 @@
 """Checks that a node is used only from its own event loop, thread and process."""
 
 import os
-from asyncio import get_running_loop
+from asyncio import current_task, get_running_loop
 from threading import get_ident
 
 from clusterkit.errors import UsageError
-from clusterkit.introspection.loops import task_of
 from clusterkit.system.forks import check_may_open, give_up_in_children
 
 
@@ -42,9 +41,9 @@ class Home:
     def check_sender(self) -> None:
         """Like `check`, but trust a task of the loop that runs in `thread`. The kernel's senders have this inline.
 
-        That is cheaper than `get_running_loop`, which makes a system call for the process id before Python 3.12.
+        That is cheaper than `check_loop`, which makes a system call for the process id.
         """
-        if get_ident() != self.thread or task_of(self.loop) is None:
+        if get_ident() != self.thread or current_task(self.loop) is None:
             self.check()
 
     def check_loop(self) -> None:

@@ -9,7 +9,6 @@ from math import inf
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
-from clusterkit.core.misuse import AsyncOnly
 from clusterkit.errors import ConfigError, LockLost, LockTimeout, UsageError
 from clusterkit.locks.client import LockClient
 from clusterkit.locks.session import Ticket
@@ -87,8 +86,6 @@ class Lock:
     def _loss(self, ticket: Ticket) -> LockLost:
         reason = ticket.lost or ticket.session.lost or "its lease has expired"
         return LockLost(f"lock {self.name!r} ({self._describe(ticket)}) was lost: {reason}")
-
-    __enter__ = AsyncOnly("the locks of clusterkit.sync.Node")
 
     async def __aenter__(self) -> Self:
         await self.enter()

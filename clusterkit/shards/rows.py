@@ -124,7 +124,7 @@ class Rows(MutableMapping[str, Any]):
 
     def get(self, key: str, default: Any = None) -> Any:
         """Return a row, or ``default``. Unlike the inherited method, it lets a `KeyError` of ``merge`` through."""
-        return self[key] if key in self else default  # noqa: SIM401 - this is that method
+        return self[key] if key in self else default
 
     def setdefault(self, key: str, default: Any = None) -> Any:
         """Return a row, after creating it with ``default`` if it is missing."""

@@ -1,9 +1,9 @@
 """Reads annotations from functions and classes, and walks through their parts."""
 
-import inspect
 import re
 import sys
 import types
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
@@ -48,7 +48,7 @@ def names_in(cls: type) -> dict[str, Any]:
 
 
 def is_typed_dict(kind: Any) -> bool:
-    """Return whether a class is a `TypedDict`, also of ``typing_extensions``, which pydantic needs in Python 3.11."""
+    """Return whether a class is a `TypedDict`, also of ``typing_extensions``."""
     return isinstance(kind, type) and issubclass(kind, dict) and hasattr(kind, "__required_keys__")
 
 
@@ -105,11 +105,8 @@ def unresolved_in(owner: Any, names: Mapping[str, Any]) -> dict[str, str]:
 
 
 def written_annotations(owner: Any) -> dict[str, Any]:
-    """Return the annotations written on a function or class. From Python 3.14, unknown names become references."""
-    library: Any = sys.modules.get("annotationlib")  # `inspect` imports it where it exists
-    if library is None:
-        return inspect.get_annotations(owner)
-    return dict(library.get_annotations(owner, format=library.Format.FORWARDREF))
+    """Return the annotations written on a function or class. Unknown names become references."""
+    return get_annotations(owner, format=Format.FORWARDREF)
 
 
 def _one_hint(owner: Any, name: str, annotation: Any, names: dict[str, Any], include_extras: bool) -> dict[str, Any]:

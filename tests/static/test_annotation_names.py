@@ -1,6 +1,6 @@
 """No annotation uses a name that its class defines.
 
-From Python 3.14 on, annotations are evaluated after the class body. In ``def list(self) -> list[str]``, the second
+Annotations are evaluated after the class body. In ``def list(self) -> list[str]``, the second
 ``list`` is then the method, and `inspect.signature` fails. This check finds that with any version.
 """
 

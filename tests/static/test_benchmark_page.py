@@ -56,7 +56,7 @@ def installed_by_the_extra() -> dict[str, Requirement]:
 
 def is_for_linux(requirement: Requirement) -> bool:
     return requirement.marker is None or requirement.marker.evaluate(
-        {"sys_platform": "linux", "python_version": "3.13"}
+        {"sys_platform": "linux", "python_version": "3.15"}
     )
 
 

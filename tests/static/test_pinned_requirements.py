@@ -10,10 +10,10 @@ from packaging.requirements import Requirement
 ROOT = Path(__file__).parents[2]
 LINES = (ROOT / "tests" / "requirements.txt").read_text().splitlines()
 LOCKED = [Requirement(line) for line in LINES if not line.lstrip().startswith("#")]
-PYTHONS = ["3.11", "3.12", "3.13", "3.14", "3.15"]
+PYTHONS = ["3.15"]
 SYSTEMS = ["linux x86_64", "darwin arm64", "darwin x86_64"]
-WITHOUT_WHEEL = {("3.11", "darwin"): {"gevent", "zope-event", "zope-interface"}}
-"""What is left out because pip would have to compile it, with the packages that only it needs."""
+WITHOUT_WHEEL = {}
+"""By Python and platform: what is left out because pip would have to compile it, with the packages that only it needs."""
 
 
 def asked() -> list[Requirement]:
@@ -44,7 +44,7 @@ def test_each_tool_has_one_version_within_its_range(python: str, system: str) ->
 @pytest.mark.parametrize("system", SYSTEMS)
 @pytest.mark.parametrize("python", PYTHONS)
 def test_a_tool_is_left_out_only_where_it_has_no_wheel(python: str, system: str) -> None:
-    here, in_ci = environment_of(python, system), environment_of("3.11", "linux x86_64")
+    here, in_ci = environment_of(python, system), environment_of("3.15", "linux x86_64")
     expected = WITHOUT_WHEEL.get((python, here["sys_platform"]), set())
     assert names(LOCKED, in_ci) - names(LOCKED, here) == expected
     tools = {each.name for each in asked()}
@@ -57,7 +57,7 @@ def environment_of(python: str, system: str) -> dict[str, str]:
 
 
 def test_an_intel_mac_gets_a_release_of_cryptography_that_has_a_wheel() -> None:
-    here = environment_of("3.13", "darwin x86_64")
+    here = environment_of("3.15", "darwin x86_64")
     assert not all(
         each.specifier.contains("49") for each in asked() if each.name == "cryptography" and applies(each, here)
     )

@@ -324,7 +324,7 @@ class Speaker(GenServer):
         yield prompt
 
     @call(timeout=60)
-    async def listeners(self) -> AsyncGenerator[Ref[Account], None]:
+    async def listeners(self) -> AsyncGenerator[Ref[Account]]:
         yield await self.node.start(Account(0))
 
     @call

@@ -1,6 +1,6 @@
 """Helpers for tests that use network namespaces: skipping them where unsupported, and entering a namespace."""
 
-import ctypes
+import os
 import shutil
 from contextlib import contextmanager
 from functools import cache
@@ -11,7 +11,6 @@ import pytest
 from clusterkit.testing.namespaces import why_unavailable
 
 PACKAGES = {"ip": "iproute2", "iptables": "iptables"}
-_CLONE_NEWNET = 0x40000000
 
 _why_unavailable = cache(why_unavailable)
 
@@ -38,5 +37,4 @@ def on_host(hosts, name):
 
 
 def _enter(namespace):
-    if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), _CLONE_NEWNET):  # os.setns needs Python 3.12
-        raise OSError(ctypes.get_errno(), f"cannot enter {namespace.name}")
+    os.setns(namespace, os.CLONE_NEWNET)

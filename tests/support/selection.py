@@ -6,7 +6,6 @@ A file cannot be collected if one of its test functions is in no step of CI.
 
 import os
 import re
-import sys
 from collections import defaultdict
 from collections.abc import Collection, Generator
 from itertools import product
@@ -22,8 +21,6 @@ ALLOWED_SKIPS = {
     "this machine has no IPv6": "It depends on the kernel's configuration, and cannot be installed.",
 }
 """Patterns for the message of a skip, each with the reason why CI accepts it."""
-if sys.version_info < (3, 12):
-    ALLOWED_SKIPS["needs Django 6"] = "Django 6 needs Python 3.12. The step `newest` runs these tests."
 
 
 PARTS = ("quick", "rest", "essential", "computing", "real_time", "released", "weekly")

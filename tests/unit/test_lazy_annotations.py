@@ -1,4 +1,4 @@
-"""Annotations may name what is imported for type checkers only. From Python 3.14 on, they need no quotes."""
+"""Annotations may name what is imported for type checkers only. They need no quotes."""
 
 import sys
 from importlib import import_module
@@ -49,8 +49,7 @@ def increment(value: Unknown) -> Unknown:
 
 @pytest.fixture
 def program(tmp_path, monkeypatch):
-    future = "from __future__ import annotations" if sys.version_info < (3, 14) else ""
-    (tmp_path / "lazy_program.py").write_text(future + SOURCE)
+    (tmp_path / "lazy_program.py").write_text(SOURCE)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
     yield import_module("lazy_program")

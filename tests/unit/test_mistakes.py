@@ -1,8 +1,6 @@
 """The messages for slips in a program."""
 
 import inspect
-import sys
-from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
 import pytest
@@ -11,7 +9,7 @@ import clusterkit.sync
 from clusterkit import Config, ConfigError, GenServer, Node, call, connect
 from clusterkit.config import _NODE_ARGUMENTS
 from clusterkit.store.limits import check_key
-from clusterkit.testing import SimCluster, isolated, simulate
+from clusterkit.testing import isolated
 
 
 @pytest.mark.parametrize("make", [Node, connect, clusterkit.sync.connect, clusterkit.sync.Node])
@@ -51,34 +49,6 @@ def test_config_sends_an_argument_of_the_node_to_the_node(name):
 
 def test_config_sends_only_the_arguments_of_the_node_there():
     assert tuple(inspect.signature(Node).parameters) == _NODE_ARGUMENTS
-
-
-def test_a_plain_with_names_both_remedies_but_libraries_still_see_no_context_manager():
-    # Later versions of Python report the missing `__exit__` themselves.
-    remedies = r"async with.*clusterkit\.sync" if sys.version_info < (3, 14) else "async with"
-
-    async def main():
-        async with SimCluster(1) as sim:
-            for block in (Node("shop"), connect("shop"), sim["a"].lock("x"), type("Own", (Node,), {})("shop")):
-                with pytest.raises(TypeError, match=remedies), block:
-                    pass
-                assert not hasattr(block, "__enter__")
-                assert all(hasattr(type(block), name) for name in dir(type(block)))
-                assert not isinstance(block, AbstractContextManager)
-
-    simulate(main)
-
-
-def test_a_mixin_still_makes_a_node_a_context_manager():
-    class Blocking:
-        def __enter__(self):
-            return self
-
-        def __exit__(self, *_):
-            pass
-
-    with (node := type("Own", (Node, Blocking), {})("shop")) as entered:
-        assert entered is node
 
 
 def test_a_key_that_is_a_number_is_told_to_convert():

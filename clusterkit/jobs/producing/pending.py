@@ -45,7 +45,7 @@ class PendingHandle(JobHandle[R_co]):
             raise self._unknown()
         raise TimeoutError(f"job {self.id!r} has not arrived in the queue within {seconds} s: {_CAUSES}")
 
-    async def watch(self) -> AsyncGenerator[JobInfo, None]:
+    async def watch(self) -> AsyncGenerator[JobInfo]:
         """Yield the state of the job when it arrives, and after each change."""
         await self._arrives(LONG_WAIT)
         async with aclosing(super().watch()) as states:

@@ -92,7 +92,7 @@ class Reply(Enum):
 
 Effects = tuple[Effect, ...]
 
-# These are needed for each message, and Python 3.11 is slow to look up a member of an enum.
+# These are needed for each message, so they are made and looked up only once.
 ONLY_SAVE, ONLY_CAPTURE = (Effect.SAVE,), (Effect.CAPTURE,)
 _SPOILED, _CAPTURED, _UNCAPTURED = Phase.SPOILED, Postponed.CAPTURED, Postponed.UNCAPTURED
 _OVERDUE = (Postponed.OVERDUE, Postponed.OVERDUE_CAPTURED)

@@ -30,8 +30,7 @@ def run_shared(db: sqlite3.Connection, sql: str, arguments: Sequence[Any], time:
 def _translate(sql: str, lengths: tuple[int, ...]) -> tuple[str, tuple[int, ...]]:
     """Rewrite a shared statement for SQLite, given the number of values in each argument.
 
-    Also return the numbers of the arguments in the order of their use; 0 is the time. Numbered parameters would be
-    simpler, but Python 3.12.0 to 3.12.3 warn about them.
+    Also return the numbers of the arguments in the order of their use; 0 is the time.
 
     >>> _translate("SELECT NOW WHERE a = ANY($1) AND b < $2", (2, 1))
     ('SELECT ? WHERE a IN (?, ?) AND b < ?', (0, 1, 2))

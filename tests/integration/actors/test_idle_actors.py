@@ -1,14 +1,13 @@
 """An idle actor is small, whatever it has handled before."""
 
 import gc
-import sys
 import tracemalloc
 
 from clusterkit import GenServer, call
 from tests.conftest import NodeFactory
 
 COUNT = 1_000
-LIMIT = (3 << 10) + (256 if sys.version_info >= (3, 14) else 0)  # bytes; the same objects are larger there
+LIMIT = (3 << 10) + 256  # bytes
 
 
 class Page(GenServer):

@@ -27,14 +27,11 @@ from tests.support.postgres import database_name, run_postgres
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("group")]
 
-HAS_TASKS = django.VERSION >= (6, 0)
-needs_tasks = pytest.mark.skipif(not HAS_TASKS, reason="needs Django 6 and so Python 3.12: `.ci/run newest` runs it")
-once_in_ci = pytest.mark.slow if HAS_TASKS else pytest.mark.long  # `.ci/run newest` runs these with jobs and tasks
-ORDINARY = ["in_thread", "on_loop", "in_process", *(["plain_task", "async_task"] if HAS_TASKS else [])]
-DOOMED = ["hung_job", "crashing_job", *(["hung_task", "crashing_task"] if HAS_TASKS else [])]
-NEW_VERSION = f"""
+ORDINARY = ["in_thread", "on_loop", "in_process", "plain_task", "async_task"]
+DOOMED = ["hung_job", "crashing_job", "hung_task", "crashing_task"]
+NEW_VERSION = """
 
-@{"task" if HAS_TASKS else "job"}
+@task
 def added_later(number):
     return ship(number)
 """
@@ -101,7 +98,6 @@ async def project(tmp_path, database, monkeypatch):
         print(log.name, log.read_text()[-3_000:])
 
 
-@needs_tasks
 async def test_the_task_back_end_passes_the_tests_of_a_project_without_touching_its_queue(project, tmp_path):
     await project.run("test", "shop.check_tasks")
     assert list(tmp_path.glob("shop.db*")) == []
@@ -111,14 +107,13 @@ async def test_tasks_are_unique_and_expire_and_key_functions_use_the_orm(project
     await project.run("test", "shop.check_unique")
 
 
-@pytest.mark.parametrize("processes", ["1", "2"] if HAS_TASKS else ["1"])
+@pytest.mark.parametrize("processes", ["1", "2"])
 async def test_the_test_runner_runs_jobs_when_they_are_enqueued(project, tmp_path, processes):
     runner = "--testrunner=clusterkit.testing.django_runner.JobsRunner"
     await project.run("test", "shop.check_eager", runner, "--parallel", processes)
     assert list(tmp_path.glob("shop.db*")) == []
 
 
-@needs_tasks
 async def test_the_files_of_the_guide_make_a_project_that_works(project):
     Path("shop/tasks.py").unlink()
     Path("shop/urls.py").write_text("urlpatterns = []")
@@ -187,22 +182,20 @@ async def test_the_chat_example_sends_a_reminder(project, database, monkeypatch)
 async def test_the_command_runs_what_is_selected_and_exits_when_the_queue_is_empty(project):
     await project.run("migrate", "--run-syncdb")
     await project.run("shell", "-c", f"from shop.urls import enqueue; list(map(enqueue, {ORDINARY}))")
-    selection = ["--only", "on_loop", *(["--queue", "mail"] if HAS_TASKS else [])]
-    selected = {"on_loop", *(["django:default:mail"] if HAS_TASKS else [])}
-    others = {"in_thread", "in_process", *(["django:default:default"] if HAS_TASKS else [])}
+    selection = ["--only", "on_loop", "--queue", "mail"]
+    selected = {"on_loop", "django:default:mail"}
+    others = {"in_thread", "in_process", "django:default:default"}
     for options, expected in ((selection, selected), ([], others)):
         lines = [line.split() for line in (await project.run("clusterkit_worker", "--burst", *options)).splitlines()]
         assert {words[2] for words in lines if words[1:2] == ["done"]} == expected
 
 
-@once_in_ci
 @pytest.mark.parametrize("option", ["--queue=nonsense", "--concurrency=-7"])
 async def test_the_command_names_a_wrong_option(project, option):
     [line] = (await project.run("clusterkit_worker", option, code=1)).splitlines()
     assert option.partition("=")[2] in line
 
 
-@once_in_ci
 @pytest.mark.timeout(600)
 async def test_a_site_works_through_a_database_restart_a_deploy_bad_jobs_and_kill_9(project, monkeypatch):
     with run_postgres() as postgres:
@@ -294,7 +287,6 @@ def look():
 """
 
 
-@needs_tasks
 async def test_a_task_runs_in_a_fresh_interpreter_with_django_set_up(project, monkeypatch):
     monkeypatch.setenv("CLUSTERKIT_WATCHDOG", "none")  # its warnings of a busy machine would be in the output
     with Path("shop/settings.py").open("a") as file:

@@ -2,7 +2,6 @@
 
 import subprocess
 import sys
-from importlib.util import find_spec
 from textwrap import dedent
 
 import pytest
@@ -141,7 +140,6 @@ def test_keys_live_in_real_time_while_the_program_freezes_its_own(run, database)
     """) == ["2", "3"]
 
 
-@pytest.mark.skipif(not find_spec("gevent"), reason="needs gevent, which has no wheel for Python 3.11 on macOS")
 def test_gevent_is_refused_every_time(run):
     assert (
         run("""

@@ -2,7 +2,6 @@
 
 import re
 
-import django
 import pytest
 
 from clusterkit import Node
@@ -75,7 +74,6 @@ async def test_a_burst_runs_its_queues_and_named_jobs_and_ends_although_others_w
     assert "'mail,pdf'" in await run(*worker, "--queue", "mail,pdf", code=1 if is_django else 2)
 
 
-@pytest.mark.skipif(django.VERSION < (6, 0), reason="needs Django 6")
 async def test_tasks_have_soft_limits_and_their_default_queue_leaves_jobs_out_as_it_always_has(run):
     options = {"group": "shop", "soft_timeout": 0.1, "timeout": 60}
     backends = {"default": options, "heavy": options | {"process": True}}

@@ -1,6 +1,7 @@
 """An eager task factory changes no behaviour: each task has its owner before it runs."""
 
 import asyncio
+from asyncio import eager_task_factory
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
@@ -9,7 +10,6 @@ import pytest
 from clusterkit import Child, Down, GenServer, MemberUp, Supervisor, TimerFired, call, cast
 from clusterkit.runtime import Tasks
 from tests.conftest import NodeFactory, eventually
-from tests.eager import eager_task_factory
 
 
 @pytest.fixture(autouse=True)

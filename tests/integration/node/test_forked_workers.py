@@ -50,7 +50,7 @@ async def test_a_worker_keeps_no_port_and_no_connection_of_a_killed_parent(start
 @pytest.mark.parametrize("loop", LOOPS)
 @pytest.mark.parametrize("story", STORIES)
 async def test_each_forking_scenario_exits_cleanly_without_output(story: str, loop: str) -> None:
-    warnings = ("-W", "error", "-W", "ignore:This process:DeprecationWarning")  # of forks with threads, from 3.12 on
+    warnings = ("-W", "error", "-W", "ignore:This process:DeprecationWarning")  # of forks with threads
     command = (sys.executable, *warnings, "-m", "tests.integration.node.forking_scenarios", story, loop)
     process = await asyncio.create_subprocess_exec(
         *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT

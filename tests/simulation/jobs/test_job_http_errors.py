@@ -34,7 +34,7 @@ def of_urllib():
     for name, value in HEADERS.items():
         headers[name] = value
     error = HTTPError("https://api.invalid/", 429, "Too Many Requests", headers, None)
-    error.close()  # from Python 3.14 on, it warns otherwise
+    error.close()  # it warns otherwise
     return error
 
 

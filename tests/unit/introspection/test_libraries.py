@@ -6,11 +6,9 @@ import inspect
 import socket
 import subprocess
 import sys
-from importlib.util import find_spec
 from traceback import walk_tb
 
 import asyncpg
-import pytest
 import sentry_sdk
 from sentry_sdk.scope import ScopeType
 
@@ -22,7 +20,6 @@ def test_an_init_var_is_recognized():
     assert [libraries.is_init_var(field) for field in kind.__dataclass_fields__.values()] == [False, True]
 
 
-@pytest.mark.skipif(not find_spec("django.tasks"), reason="needs Django 6")
 def test_the_result_of_a_task_keeps_its_value_where_it_is_put():
     from django.tasks import TaskResult, TaskResultStatus  # noqa: PLC0415
 

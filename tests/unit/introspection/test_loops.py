@@ -7,9 +7,9 @@ import socket
 from clusterkit.introspection import loops
 
 
-async def test_the_running_loop_and_its_task_are_found():
+async def test_the_running_loop_is_found():
     loop = asyncio.get_running_loop()
-    assert (loops.running_loop(), loops.task_of(loop)) == (loop, asyncio.current_task())
+    assert loops.running_loop() is loop
     assert await asyncio.to_thread(loops.running_loop) is None
 
 
@@ -30,11 +30,11 @@ def test_ready_callbacks_and_timers_are_seen():
         assert (loops.may_have_ready_callbacks(loop), list(loops.timers_of(loop))) == (True, [timer])
 
 
-async def test_a_handle_is_run_in_its_context():
+async def test_a_handle_is_run():
     context, calls = contextvars.copy_context(), []
     handle = asyncio.Handle(calls.append, [1], asyncio.get_running_loop(), context)
     loops.run_callback(handle)
-    assert (calls, loops.context_of(handle) is context) == ([1], True)
+    assert calls == [1]
 
 
 def test_the_loop_counts_a_cancelled_timer_that_is_marked_as_scheduled():

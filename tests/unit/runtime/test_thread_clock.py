@@ -3,9 +3,6 @@
 import subprocess
 import sys
 import threading
-from importlib.util import find_spec
-
-import pytest
 
 from clusterkit.runtime import thread_clock
 from tests.conftest import eventually
@@ -19,7 +16,6 @@ async def test_the_clock_of_a_thread_that_has_ended_returns_0():
     await eventually(lambda: clocks[0]() == 0)  # the system removes the thread a moment after `join`
 
 
-@pytest.mark.skipif(not find_spec("gevent"), reason="needs gevent, which has no wheel for Python 3.11 on macOS")
 def test_the_clock_of_a_green_thread_returns_0():
     program = """
 from gevent import monkey

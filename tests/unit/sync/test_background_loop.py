@@ -119,15 +119,3 @@ def test_a_failed_opening_is_tried_again(tmp_path):
     (tmp_path / "groups/shop").chmod(0o700)
     assert shared.run(itself).id.name == "shop-1"
     shared.close()
-
-
-def test_a_node_closes_when_the_interpreter_starts_no_more_threads(tmp_path, monkeypatch):
-    def refuse(_):
-        raise RuntimeError("can't create new thread at interpreter shutdown")
-
-    shared = SharedNode("shop")
-    shared.run(itself)
-    with monkeypatch.context() as patch:
-        patch.setattr(threading.Thread, "start", refuse)
-        shared.close()
-    assert not (tmp_path / "groups" / "shop" / "1").exists()

@@ -248,7 +248,7 @@ def test_hypothesis_and_simulations_go_together(project: pytest.Pytester) -> Non
         import asyncio, pytest
         from hypothesis import given, settings, strategies as st
 
-        @pytest.mark.filterwarnings("ignore:It looks like `register_random`")  # hypothesis on Python 3.15
+        @pytest.mark.filterwarnings("ignore:It looks like `register_random`")  # from hypothesis
         @pytest.mark.simulation(seed=5)
         @settings(max_examples=5, database=None)
         @given(st.integers(0, 1000))

@@ -56,7 +56,7 @@ class Unmarked:
 
 
 class TypeAliasType:
-    """What ``type Name = ...`` makes, from Python 3.12 on."""
+    """What ``type Name = ...`` makes."""
 
     def __init__(self, value: Any) -> None:
         self.__value__ = value

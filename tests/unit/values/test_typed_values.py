@@ -172,7 +172,7 @@ class Unhashable(metaclass=Meta):
 
 
 class TypeAliasType:
-    """What ``type Name = ...`` makes, from Python 3.12 on."""
+    """What ``type Name = ...`` makes."""
 
     def __init__(self, value: Any) -> None:
         self.__value__ = value

@@ -1,4 +1,4 @@
-"""Annotations are read without evaluating names that are not there yet, which Python 3.14 would do."""
+"""Annotations are read without evaluating names that are not there yet."""
 
 import sys
 from types import SimpleNamespace

@@ -1,6 +1,5 @@
 """The rows of the matrix: the types of ordinary applications, each with two values."""
 
-import sys
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -274,13 +273,12 @@ ROWS = {  # an annotation, and two of its values
     "Embedding": (Embedding, Embedding(None), Embedding(np.array([1, 2], np.float32))),
 }
 
-if sys.version_info >= (3, 12):
-    exec("""
 type Tree[V] = V | list[Tree[V]]
+
 
 @dataclass
 class Result[V]:
     value: Tree[V] | None
 
+
 ROWS["Result[date]"] = Result[date], Result(None), Result([DAY, [DAY]])
-""")
