@@ -94,7 +94,7 @@ def _signature(thing: Any) -> inspect.Signature | None:
         return None
     try:
         return inspect.signature(thing)  # noqa: TID251 - the options in an `Unpack` need the evaluated annotation
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
 
 

@@ -109,7 +109,7 @@ class Ring:
         while True:
             try:
                 return await self._try_to_use(node)
-            except (CallError, NoQuorum):
+            except CallError, NoQuorum:
                 self.failures += 1
                 await asyncio.sleep(1)
 

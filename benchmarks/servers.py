@@ -49,7 +49,7 @@ def version_of(name: str) -> str | None:
             output = subprocess.check_output([name, *program.version_arguments], stdin=subprocess.DEVNULL, text=True)
             return " ".join([program.title, *re.findall(r"\d+(?:\.\d+)*", output)[:1]])
         return f"{'redis-py' if name == 'redis' else name} {importlib.metadata.version(name)}"
-    except (FileNotFoundError, importlib.metadata.PackageNotFoundError):
+    except FileNotFoundError, importlib.metadata.PackageNotFoundError:
         return None
 
 
@@ -57,9 +57,7 @@ def how_to_install(name: str) -> str:
     """Return the message for a missing program or distribution."""
     if name in PROGRAMS:
         return f"{name} is not installed. On Debian or Ubuntu, run: apt-get install {PROGRAMS[name].debian_package}"
-    return (
-        f"{name} is not installed for {sys.executable}. Run this in the checkout, with that Python: pip install -e '.[bench]'"
-    )
+    return f"{name} is not installed for {sys.executable}. Run this in the checkout, with that Python: pip install -e '.[bench]'"
 
 
 def installed(*names: str) -> list[str]:

@@ -15,11 +15,10 @@ from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Se
 from dataclasses import dataclass
 from itertools import islice
 from statistics import median
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from benchmarks.report import figure, markdown, ratio
 
-T = TypeVar("T")
 Turn = Callable[[], Any]
 """A plain or async function that measures once. It returns a figure, or a dict of figures."""
 
@@ -95,7 +94,7 @@ async def compare(head: str, comparisons: Sequence[Comparison], rounds: int) -> 
     return table_of(head, await rows_of(comparisons, rounds))
 
 
-async def rate(
+async def rate[T](
     call: Callable[[T], Awaitable[object]], arguments: Iterable[T], seconds: float, *, callers: int = 1
 ) -> float:
     """Let callers call with one argument after another until the time or the arguments run out. Return calls per second."""
@@ -115,7 +114,7 @@ async def rate(
     return done / (clock() - start)
 
 
-async def rate_in_batches(
+async def rate_in_batches[T](
     call: Callable[[list[T]], Awaitable[object]], arguments: Iterable[T], seconds: float, *, size: int
 ) -> float:
     """Let one caller pass ``size`` of the endless arguments in each call. Return arguments per second."""

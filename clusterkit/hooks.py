@@ -18,7 +18,7 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from types import TracebackType
-from typing import Any, Final, Literal, NamedTuple, TypeVar
+from typing import Any, Final, Literal, NamedTuple
 
 from clusterkit.errors import ConfigError, UsageError
 
@@ -59,7 +59,6 @@ class Work:
 Hook = Callable[[Work], AbstractContextManager[Any] | None]
 Headers = dict[str, str] | None
 OnWait = Literal["raise", "return"]
-H = TypeVar("H", bound=Hook)
 
 
 class Registered(NamedTuple):
@@ -77,7 +76,7 @@ FAILING: Final[set[Callable[[Work, BaseException], AbstractContextManager[Any]]]
 _TRACING: Final = {"traceparent", "tracestate", "baggage", "sentry-trace"}
 
 
-def on_send(hook: H, *, kinds: Collection[str] = _SENT) -> H:
+def on_send[H: Hook](hook: H, *, kinds: Collection[str] = _SENT) -> H:
     """Call ``hook(work)`` in the sender's context for each call, cast and job, so that it can fill ``work.headers``.
 
     If the hook returns a context manager, that context manager surrounds the sending, and for a call also the wait for
@@ -89,7 +88,7 @@ def on_send(hook: H, *, kinds: Collection[str] = _SENT) -> H:
     return hook
 
 
-def around(hook: H, *, kinds: Collection[str] = _HANDLED, on_wait: OnWait | None = None) -> H:
+def around[H: Hook](hook: H, *, kinds: Collection[str] = _HANDLED, on_wait: OnWait | None = None) -> H:
     """Enter the context manager ``hook(work)`` around each handler and each attempt of a job.
 
     The hook runs in the task, thread or process of the handler or job, and context variables that it sets end with that
@@ -287,7 +286,7 @@ def header_problem(headers: object) -> str:
         return "they are not a map"
     try:
         size = sum(len(str.encode(name)) + len(str.encode(value)) for name, value in headers.items())
-    except (TypeError, UnicodeError):
+    except TypeError, UnicodeError:
         return "each name and value must be a string that UTF-8 can encode"
     if len(headers) > MAX_HEADERS or size > MAX_HEADER_BYTES:
         return f"{len(headers)} headers have {size:,} bytes, and the limit is {MAX_HEADERS} with {MAX_HEADER_BYTES:,}"

@@ -94,7 +94,7 @@ class Acts:
         try:
             await self._system.join(new, self._cluster.members[0])
             listed = await self._listed(new.name, ALIVE, place=new.place, timeout=self._patience)
-        except (OSError, RuntimeError):
+        except OSError, RuntimeError:
             listed = None
         await self._clean(old, new)
         return rows | {"move": _took(at, listed)}

@@ -5,11 +5,8 @@ never a failure (rule 7 for children). Its parent replaces a child that hangs.
 """
 
 from collections.abc import Sequence
-from typing import TypeVar
 
 from clusterkit.admin.replies.ring import MemberState
-
-M = TypeVar("M", bound=MemberState)
 
 
 def is_busy_child(member: MemberState, *, is_silent: bool) -> bool:
@@ -17,7 +14,7 @@ def is_busy_child(member: MemberState, *, is_silent: bool) -> bool:
     return "parent" in member and (member["state"] == "suspect" or (member["state"] == "alive" and is_silent))
 
 
-def under_parents(members: Sequence[M]) -> list[M]:
+def under_parents[M: MemberState](members: Sequence[M]) -> list[M]:
     """Return the members with each child after its parent. Children whose parent is not listed come last.
 
     >>> members = [{"name": "a", "parent": "gone"}, {"name": "b", "parent": "c"}, {"name": "c"}, {"name": "d"}]

@@ -49,7 +49,7 @@ async def answer_schedules(jobs: "JobQueue", command: str, options: JobOptions, 
     unfit = None
     try:
         info = await jobs.change_schedule(name, **changes)
-    except (UnknownSchedule, UsageError):
+    except UnknownSchedule, UsageError:
         if "job" not in changes or not changes.keys() & {"expression", "every"}:
             raise
         info = await jobs.save_schedule(name, **changes)

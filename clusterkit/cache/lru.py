@@ -6,14 +6,12 @@ close to the memory used. An entry larger than the maximum is not stored, and ev
 
 from collections import OrderedDict
 from collections.abc import Iterator
-from typing import Generic, TypeVar
 
-V = TypeVar("V")
 OVERHEAD = 350
 """Bytes that an entry takes in addition to its key and value."""
 
 
-class Lru(Generic[V]):
+class Lru[V]:
     """Values by key, the least recently used first.
 
     >>> lru = Lru[str](2 * (OVERHEAD + 2))

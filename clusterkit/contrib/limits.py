@@ -130,7 +130,7 @@ class Storage(_StorageBase, storage.Storage, storage.MovingWindowSupport, storag
         """Return whether the store answers."""
         try:
             self.get("")
-        except (ClusterError, StorageError):
+        except ClusterError, StorageError:
             return False
         return True
 
@@ -146,7 +146,7 @@ class AsyncStorage(
         """Return whether the store answers."""
         try:
             await self.get("")
-        except (ClusterError, StorageError):
+        except ClusterError, StorageError:
             return False
         return True
 

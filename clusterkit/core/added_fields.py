@@ -5,12 +5,10 @@ end, with defaults. Python would leave those fields unset.
 """
 
 from dataclasses import MISSING, fields
-from typing import Any, TypeVar
-
-C = TypeVar("C", bound=type)
+from typing import Any
 
 
-def with_added_fields(cls: C) -> C:
+def with_added_fields[C: type](cls: C) -> C:
     """Make unpickling give the missing fields their defaults. Put this above ``@dataclass``."""
     cls.__setstate__ = _set_state  # type: ignore[attr-defined]
     return cls

@@ -8,16 +8,15 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, 
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncContextDecorator, ContextDecorator
 from functools import partial, wraps
 from types import TracebackType
-from typing import Any, ParamSpec, Self, TypeVar
+from typing import Any, Self, TypeVar
 
-P = ParamSpec("P")
 T = TypeVar("T")
 
 _NO_YIELD = "the generator of a context manager did not yield"
 _SECOND_YIELD = "the generator of a context manager yielded twice"
 
 
-def contextmanager(function: Callable[P, Iterator[T]]) -> Callable[P, "GeneratorBlock[T]"]:
+def contextmanager[**P, T](function: Callable[P, Iterator[T]]) -> Callable[P, "GeneratorBlock[T]"]:
     """Turn a generator function that yields once into a function that returns a context manager."""
 
     @wraps(function)
@@ -27,7 +26,7 @@ def contextmanager(function: Callable[P, Iterator[T]]) -> Callable[P, "Generator
     return make
 
 
-def asynccontextmanager(function: Callable[P, AsyncIterator[T]]) -> Callable[P, "AsyncGeneratorBlock[T]"]:
+def asynccontextmanager[**P, T](function: Callable[P, AsyncIterator[T]]) -> Callable[P, "AsyncGeneratorBlock[T]"]:
     """Do what `contextmanager` does, for ``async with``."""
 
     @wraps(function)

@@ -7,7 +7,7 @@ events.
 
 from collections import deque
 from dataclasses import dataclass
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from clusterkit.core.checks import check_count
 
@@ -31,7 +31,7 @@ class EventQueue(Protocol[E]):
         """Remove and return the next event; None when the queue is empty."""
 
 
-class LatestEvents(Generic[E]):
+class LatestEvents[E]:
     """A queue of at most ``limit`` events that drops the oldest one when it is full.
 
     >>> queue = LatestEvents(2)

@@ -16,13 +16,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import wraps
 from traceback import walk_tb
-from typing import Any, Generic, TypeVar, cast
-
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
+from typing import Any, cast
 
 
-class Hidden(Generic[T]):
+class Hidden[T]:
     """Holds a value that must not be printed.
 
     >>> Hidden({"cookie": "at least 16 bytes long"})
@@ -62,7 +59,7 @@ class SecretText(str):
         return "<hidden>"
 
 
-def hides_variables(function: F) -> F:
+def hides_variables[F: Callable[..., Any]](function: F) -> F:
     """Clear the local variables from the traceback of any exception that a plain function raises.
 
     This covers the function's own frame, and the frames of the functions that it has called.

@@ -3,13 +3,10 @@
 from collections import OrderedDict
 from collections.abc import Hashable, Iterator
 from dataclasses import dataclass
-from typing import Generic, TypeVar
-
-K = TypeVar("K", bound=Hashable)
 
 
 @dataclass(slots=True)
-class Counted(Generic[K]):
+class Counted[K: Hashable]:
     """The number of events of one kind, the time and the ``text`` of the last one, and their largest ``size``."""
 
     kind: K
@@ -19,7 +16,7 @@ class Counted(Generic[K]):
     text: str = ""
 
 
-class Tally(Generic[K]):
+class Tally[K: Hashable]:
     """The ``limit`` most recent kinds of event, and how often each happened. `add` is O(1).
 
     >>> tally = Tally[str](limit=2)

@@ -332,7 +332,7 @@ def _explained(directory: Path) -> Iterator[None]:
 def _holder(directory: Path) -> str:
     try:
         pid, _, host = (directory / _HOLDER).read_text().strip().partition(" ")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return "another process"
     if (pid, host) == (str(os.getpid()), platform.node()):
         return "this process: each node needs its own directory"

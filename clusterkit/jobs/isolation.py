@@ -7,9 +7,8 @@ clients and queues are in higher layers, so their types are not named here.
 
 from collections.abc import Callable, Iterable
 from functools import partial, wraps
-from typing import Any, ParamSpec, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
-P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -45,7 +44,7 @@ class Isolation(Protocol):
 current: Isolation | None = None
 
 
-def may_write_jobs(function: Callable[P, T]) -> Callable[P, T]:
+def may_write_jobs[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     """Mark a blocking function, so that an eager queue runs the jobs that it writes before it returns."""
 
     @wraps(function)

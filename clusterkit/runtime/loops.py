@@ -22,7 +22,7 @@ Code on such a loop must not wait for a thread of the program, because that thre
 """
 
 
-def _submit(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> Future[T]:
+def _submit[T](loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> Future[T]:
     try:
         return asyncio.run_coroutine_threadsafe(work, loop)
     except RuntimeError:
@@ -30,7 +30,7 @@ def _submit(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> Fu
         raise
 
 
-def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], timeout: float | None = None) -> T:
+def run_on[T](loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], timeout: float | None = None) -> T:
     """Run ``work`` on ``loop``, block until it has ended, and return its result.
 
     Raises `TimeoutError` after ``timeout`` seconds.
@@ -42,14 +42,14 @@ def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], timeou
         done.cancel()
 
 
-async def arun_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
+async def arun_on[T](loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
     """Run ``work`` on ``loop``, and await its result. The caller may be on any event loop, including ``loop``."""
     if asyncio.get_running_loop() is loop:
         return await work
     return await asyncio.wrap_future(_submit(loop, work))
 
 
-def finish(work: Awaitable[T]) -> T:
+def finish[T](work: Awaitable[T]) -> T:
     """Return the result of a coroutine that blocks instead of suspending, and so needs no event loop."""
     try:
         work.send(None)  # type: ignore[attr-defined]
@@ -100,7 +100,7 @@ class WaitingThread:
         return await asyncio.wrap_future(answer)
 
 
-def _answer(answer: Future[T], function: Callable[[], T]) -> None:
+def _answer[T](answer: Future[T], function: Callable[[], T]) -> None:
     if answer.set_running_or_notify_cancel():
         try:
             answer.set_result(function())

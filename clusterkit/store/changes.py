@@ -9,7 +9,7 @@ gets only the latest value of each key.
 
 from collections import deque
 from dataclasses import dataclass
-from typing import Generic, Protocol, TypeAlias, TypeVar
+from typing import Generic, Protocol, TypeAlias
 
 from clusterkit.store.limits import unpack
 from clusterkit.store.table import Record, Table, TableChange, version_of
@@ -69,10 +69,7 @@ class _Change(Protocol):
     def size(self) -> int: ...
 
 
-C = TypeVar("C", bound=_Change)
-
-
-class UnreadChanges(Generic[C]):
+class UnreadChanges[C: _Change]:
     """The changes that wait for a reader.
 
     All changes are kept up to ``limit`` changes or ``max_size`` bytes. Beyond that, only each key's last change is

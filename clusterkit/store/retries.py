@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 from clusterkit.core.backoff import Backoff
 from clusterkit.errors import NoQuorum, StoreError
@@ -18,11 +18,10 @@ from clusterkit.store.client.pages import Page, Scope
 from clusterkit.store.client.repeats import in_doubt, repeat
 from clusterkit.store.protocol.operations import KeyOperation, Outcome
 
-T = TypeVar("T")
 _FIRST_DELAY, _LONGEST_DELAY = 0.1, 1.0  # seconds
 
 
-async def retried(retries: int, attempt: Callable[[NoQuorum | None], Awaitable[T]]) -> T:
+async def retried[T](retries: int, attempt: Callable[[NoQuorum | None], Awaitable[T]]) -> T:
     """Call ``attempt`` until it succeeds or no ``retries`` are left, and return its result.
 
     ``attempt`` receives the error of the previous attempt, or None the first time. The ``executed`` and ``doubt`` of an

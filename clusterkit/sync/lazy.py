@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Generic, Protocol, TypeVar, cast
+from typing import Protocol, cast
 
 from clusterkit.jobs import isolation
 from clusterkit.sync import loop
@@ -12,10 +12,7 @@ class _Closable(Protocol):
     async def aclose(self) -> None: ...
 
 
-C = TypeVar("C", bound=_Closable)
-
-
-class Lazy(Generic[C]):
+class Lazy[C: _Closable]:
     """A resource that is opened on first use in each process, and closed at exit. Use it on the background loop only.
 
     Concurrent users share one attempt to open it. If that fails they all get the error, and the next user tries again.

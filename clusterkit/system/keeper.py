@@ -86,7 +86,7 @@ def _supervise(tree: "_Tree", lease: int, stop_timeout: float, exit_file: str) -
 def _lease_end(descriptor: int) -> float:
     try:
         return float(os.pread(descriptor, LEASE_SIZE, 0))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0.0
 
 
@@ -235,7 +235,7 @@ def _send(group: int, number: int) -> bool:
     """Send a signal to a process group, and return whether any process got it."""
     try:
         os.killpg(group, number)
-    except (ProcessLookupError, PermissionError):  # macOS refuses a group that has ended
+    except ProcessLookupError, PermissionError:  # macOS refuses a group that has ended
         return False
     return True
 

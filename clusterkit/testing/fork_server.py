@@ -237,7 +237,7 @@ def _run(arguments: list[str]) -> int:
     for stream in (sys.stdout, sys.stderr):
         try:
             stream.flush()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             code = code or _FLUSH_FAILED
 
     # After a `KeyboardInterrupt` the interpreter ends by the signal itself, which the parent sees in the wait status.

@@ -6,14 +6,12 @@ from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from typing import Generic, TypeVar
 
 from clusterkit.runtime import machine_time
 
 if sys.platform != "win32":
     import resource
 
-K = TypeVar("K")
 _FILES = 32_768  # file descriptors; enough for all ports of one command at their limits
 _QUIET = 60.0  # seconds until a warning is repeated
 
@@ -40,7 +38,7 @@ def raise_file_limit() -> None:
             )
 
 
-class Occupancy(Generic[K]):
+class Occupancy[K]:
     """Tracks up to ``limit`` connections of a port. When it is full, a new connection evicts an unused connection.
 
     A connection is new until its first request is complete, and then idle or busy. A busy connection is never evicted.
@@ -107,7 +105,7 @@ class Occupancy(Generic[K]):
         return len(self) < count
 
 
-class Budget(Generic[K]):
+class Budget[K]:
     """A limit on the bytes that all connections hold together. ``measure`` returns a connection's bytes.
 
     >>> held = {"ada": 6, "bob": 6}

@@ -8,7 +8,7 @@ are cancelled.
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from itertools import chain, zip_longest
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from clusterkit.runtime import Tasks
 
@@ -23,9 +23,6 @@ class Abortable(Protocol):
         """Drop the connection immediately."""
 
 
-C = TypeVar("C", bound=Abortable)
-
-
 def interleaved(addresses: Iterable[Address]) -> list[Address]:
     """Alternate between IPv6 and IPv4, beginning with the family that came first.
 
@@ -38,7 +35,7 @@ def interleaved(addresses: Iterable[Address]) -> list[Address]:
     return [address for address in chain.from_iterable(zip_longest(first, second)) if address is not None]
 
 
-async def connect_first(
+async def connect_first[C: Abortable](
     addresses: list[Address], connect: Callable[[str, int], Coroutine[Any, Any, C]]
 ) -> tuple[C, list[Address]]:
     """Return the first connection, and the other addresses that have not failed; raises the last `OSError` if all fail.

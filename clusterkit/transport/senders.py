@@ -4,9 +4,6 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Container
 from enum import Enum
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
 class Room(Enum):
@@ -17,7 +14,7 @@ class Room(Enum):
     CHANGED = "changed"  # the link went down or is closing, or the receiver is full: the sender must check again
 
 
-class Senders(Generic[T]):
+class Senders[T]:
     """The waiting senders of one queue, each with its message."""
 
     def __init__(self) -> None:

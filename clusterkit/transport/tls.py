@@ -278,7 +278,7 @@ class TlsStream:
         except ssl.SSLWantReadError:
             if not parts:
                 return None
-        except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
+        except ssl.SSLZeroReturnError, ssl.SSLEOFError:
             pass
         except ssl.SSLError as error:
             if not parts:

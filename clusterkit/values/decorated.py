@@ -33,7 +33,7 @@ class DecoratedArguments(ArgumentsCodec):
         """Pack each argument by the first annotation that keeps its classes, or else by its own position."""
         packed = super().pack(value)
         is_short = self._counts_required and any(one.default is one.empty for one in self.parameters[len(value) :])
-        if not is_short and all(map(self._may_be_own, range(len(value)), value, packed)):
+        if not is_short and all(map(self._may_be_own, range(len(value)), value, packed, strict=False)):
             return packed
         spare = len(self.parts) - len(value) - (self.parts[-1] is PLAIN)
         return [convert_at(index, partial(self._pack_at, index, spare), item) for index, item in enumerate(value)]
@@ -59,7 +59,7 @@ class DecoratedArguments(ArgumentsCodec):
         codec = self._alone[index]
         try:
             return bool(_classes(decode(encode_wide(item, "args", codec), "args", codec)) == _classes(item))
-        except (UnsupportedPayload, PayloadError):
+        except UnsupportedPayload, PayloadError:
             return False
 
     def unpack(self, value: Any) -> Any:

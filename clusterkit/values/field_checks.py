@@ -18,9 +18,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import is_dataclass
 from datetime import datetime
 from enum import Enum, Flag
-from typing import Any, TypeVar, get_origin
+from typing import Any, get_origin
 
-T = TypeVar("T")
 Check = Callable[[Any], Any]
 MakeCheck = Callable[[tuple[Any, ...], list[Check]], Check]
 """Makes a check from an annotation's arguments, and from the checks of the arguments that are annotations."""
@@ -71,7 +70,7 @@ def summary(error: Exception) -> str:
         return type(error).__name__
 
 
-def first_fit(members: Iterable[T], attempt: Callable[[T], Any]) -> Any:
+def first_fit[T](members: Iterable[T], attempt: Callable[[T], Any]) -> Any:
     """Call ``attempt`` with each member of a union, and return the first result.
 
     If every call raises `Mismatch`, raise the error with the longest path.

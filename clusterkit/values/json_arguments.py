@@ -48,7 +48,7 @@ def from_text(codec: Codec, text: str, *, is_named: bool) -> Any:
         return codec.from_json(json.loads(text, parse_float=float if codec is PLAIN else exact_number))
     except Mismatch as error:
         problem = error
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         pass
 
     for value in (text, _BOOLEANS.get(text, text)) if is_named else ():

@@ -110,6 +110,6 @@ def is_unimported(module: str) -> bool:
         for part in inner:
             path = spec and spec.submodule_search_locations
             spec = PathFinder.find_spec(part, list(path)) if path else None
-    except (ImportError, ValueError, AttributeError):
+    except ImportError, ValueError, AttributeError:
         return False
     return spec is not None

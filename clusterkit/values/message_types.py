@@ -48,7 +48,7 @@ _types: dict[str, "MessageType"] = {}
 
 
 @overload
-def message(cls: type[T], /) -> type[T]: ...
+def message[T](cls: type[T], /) -> type[T]: ...
 @overload
 def message(*, name: str | None = None) -> Callable[[type[T]], type[T]]: ...
 def message(cls: type[Any] | None = None, /, *, name: str | None = None) -> Any:
@@ -158,7 +158,7 @@ class MessageType:
         """Raise `TypeError` if an annotation cannot be checked. Names that are not defined yet are left for later."""
         try:
             hints = _hints(self.form)
-        except (NameError, AttributeError):
+        except NameError, AttributeError:
             return
         except Exception as error:
             raise TypeError(f"{self.home} has invalid annotations: {summary(error)}") from error

@@ -9,11 +9,9 @@ in context variables because a reference may be anywhere in a payload:
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any
 
 from clusterkit.values.codecs.base import Codec
-
-T = TypeVar("T")
 
 RECEIVER: ContextVar[Any] = ContextVar("clusterkit_receiver", default=None)
 """The kernel that decoded references belong to."""
@@ -25,7 +23,7 @@ REF_NAME = "clusterkit.Ref (needs 0.5.0)"
 NODE_ID_NAME = "clusterkit.NodeId (needs 0.5.0)"
 
 
-def received_by(kernel: Any, unpack: Callable[..., T], *arguments: Any) -> T:
+def received_by[T](kernel: Any, unpack: Callable[..., T], *arguments: Any) -> T:
     """Return ``unpack(*arguments)``. The references that it decodes belong to ``kernel``."""
     token = RECEIVER.set(kernel)
     try:

@@ -38,7 +38,7 @@ class GateServer(Role):
         """Log a player in, and return their best score. Known players can continue while the data service is down."""
         try:
             self.best[player] = await self.one(DataContact).call(DataContact.load, player)
-        except (CallError, NoOffer):
+        except CallError, NoOffer:
             if player not in self.best:
                 raise
         return self.best[player]

@@ -78,7 +78,7 @@ class Game:
             offer = self.node.services.resolve(GateManager.resource)
             manager = self.node.ref(GateManager, offer.module, on=offer.peer).with_(retry=2)
             self.seats[player] = await manager.call(GateManager.enter, player)
-        except (CallError, NoOffer):
+        except CallError, NoOffer:
             if player not in self.seats:
                 raise
         name = self.seats[player]

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import fields
-from typing import Any, Literal, Protocol, TypeVar, cast, overload
+from typing import Any, Literal, Protocol, cast, overload
 
 from clusterkit.admin.replies.actors import ActorRow, CallReport, ClassReport, PoolRow, ServiceRow, StateReport
 from clusterkit.admin.replies.jobs import CountsReply, JobsReply
@@ -30,8 +30,6 @@ from clusterkit.admin.replies.stores import (
     WatchPage,
 )
 from clusterkit.admin.replies.topics import TopicList
-
-T = TypeVar("T")
 
 
 class Call(Protocol):
@@ -120,6 +118,6 @@ def typed_replies(method: Callable[..., Any]) -> Call:
     return cast("Call", method)
 
 
-def read_as(kind: type[T], row: Mapping[str, Any]) -> T:
+def read_as[T](kind: type[T], row: Mapping[str, Any]) -> T:
     """Build the dataclass ``kind`` from a reply. Fields that the sender's release lacks get their defaults."""
     return kind(**{field.name: row[field.name] for field in fields(cast("Any", kind)) if field.name in row})

@@ -7,14 +7,12 @@ which is then reported as an error or even runs while the loop is closing.
 import asyncio
 import signal
 from collections.abc import Coroutine, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from clusterkit.values.codecs.singles import AS_LISTS
 
-T = TypeVar("T")
 
-
-def run_work(runner: asyncio.Runner, work: Coroutine[Any, Any, T]) -> T:
+def run_work[T](runner: asyncio.Runner, work: Coroutine[Any, Any, T]) -> T:
     """Run ``work`` to completion. Where the system allows it, delay Ctrl-C until the work has started."""
     if not hasattr(signal, "pthread_sigmask"):
         return runner.run(work)

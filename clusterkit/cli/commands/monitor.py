@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -33,8 +33,6 @@ from clusterkit.cli.ask.output import to_json, wants_json
 from clusterkit.cli.ask.session import client_of
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.runtime import Tasks
-
-E = TypeVar("E", bound=Event | WatchEvent | MessageRow)
 
 _CONNECTION_EVENTS = (CONNECTED, DISCONNECTED, MISSED)
 """Events about the connection. They are not counted, and a filter moves them to stderr instead of hiding them."""
@@ -113,7 +111,7 @@ def run_stream(settings: Settings, read: Callable[[ReconnectingSession], Corouti
         run_following(closing(connection, while_read(read(connection))))
 
 
-def counting(
+def counting[E: Event | WatchEvent | MessageRow](
     settings: Settings, shown: Callable[[E], str], count: int | None, counted: Sequence[str]
 ) -> Callable[[E], None]:
     """Return a function that prints an event, and raises `Enough` after ``count`` events of ``counted`` types."""

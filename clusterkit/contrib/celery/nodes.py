@@ -11,13 +11,11 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from importlib import import_module
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.jobs import current_job
 from clusterkit.sync import JobQueue, Node, only_node
-
-T = TypeVar("T")
 
 
 class Cluster(Protocol):
@@ -66,7 +64,7 @@ def _has_loop() -> bool:
     return True
 
 
-def blocking(cluster: Cluster, method: str, work: Callable[[], T]) -> T:
+def blocking[T](cluster: Cluster, method: str, work: Callable[[], T]) -> T:
     """Call ``work``, which uses the blocking methods of a node, and return its result.
 
     Raises `UsageError` on the node's own event loop. ``method`` names the caller in that error.
@@ -78,7 +76,7 @@ def blocking(cluster: Cluster, method: str, work: Callable[[], T]) -> T:
     return without_loop(work)
 
 
-def without_loop(work: Callable[[], T]) -> T:
+def without_loop[T](work: Callable[[], T]) -> T:
     """Call a function in this thread, or in another thread if an event loop runs here."""
     if not _has_loop():
         return work()

@@ -1,9 +1,7 @@
 """The parts of Celery that the adapter does not have, and what to use in their place."""
 
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
-
-E = TypeVar("E", bound=Exception)
+from typing import Any
 
 _PAGE = "docs/start/celery.md"
 _CANVAS = "write a parent job that uses current_job().call and current_job().map"
@@ -111,7 +109,7 @@ def is_refusal(error: object) -> bool:
     return getattr(error, "_is_celery_refusal", False) is True
 
 
-def _as_refusal(error: E) -> E:
+def _as_refusal[E: Exception](error: E) -> E:
     vars(error)["_is_celery_refusal"] = True
     return error
 

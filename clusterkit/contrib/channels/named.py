@@ -42,7 +42,7 @@ async def push(store: Store, channel: str, data: bytes, capacity: int, expiry: f
 
     try:
         await store.update(f"channel/{channel}", append, ttl=expiry)
-    except (_Unchanged, MessageTooLarge):  # the list itself can be too long, with a capacity of tens of thousands
+    except _Unchanged, MessageTooLarge:  # the list itself can be too long, with a capacity of tens of thousands
         if isinstance(body, list):
             await delete_keys(store, piece_keys(*body))
         return False

@@ -23,7 +23,7 @@ linear in its size, and limits every list.
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 from clusterkit.core.identity import check_name, format_host_port, parse_host_port
 from clusterkit.errors import MessageTooLarge, UsageError
@@ -36,7 +36,6 @@ MAX_WEIGHT = 1_000
 _MAX_ITEMS = 65_536
 _U64 = (1 << 64) - 1
 _MAX_TIME = (1 << 64) - (1 << 32)  # leaves room above, since a write is stamped above what it replaces
-_Key = TypeVar("_Key")
 _Siblings = Mapping[Dot, Entry]
 
 # -- packing
@@ -239,7 +238,7 @@ class _Tables:
         return DeltaItem(self.name(name), entries, known, _int(fence), unpack_claim(claim))
 
 
-def _pairs(body: Any, key: Callable[[Any], _Key]) -> dict[_Key, int]:
+def _pairs[Key](body: Any, key: Callable[[Any], Key]) -> dict[Key, int]:
     flat = _list(body, 2 * _MAX_ITEMS)
     return {key(number): _int(n, 1) for number, n in zip(flat[::2], flat[1::2], strict=True)}
 

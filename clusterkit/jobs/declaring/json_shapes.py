@@ -59,7 +59,7 @@ def check_shape(value: Any, shape: JsonShape) -> None:
 def _is_numeric(value: Any) -> bool:
     try:
         float(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     return True
 

@@ -6,13 +6,11 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import ContextVar
 from importlib import import_module
-from typing import Any, TypeVar
+from typing import Any
 
 from clusterkit.core.contexts import contextmanager
 from clusterkit.introspection.loops import running_loop
 from clusterkit.runtime import in_thread, machine_time
-
-T = TypeVar("T")
 
 _thread = threading.local()
 
@@ -42,7 +40,7 @@ def with_own_connections(*, keeps: bool = True) -> AbstractContextManager[None]:
     return _in_thread(connections, keeps=keeps) if running_loop() is None else _on_loop(connections)
 
 
-async def in_request_thread(work: Callable[[], T]) -> T:
+async def in_request_thread[T](work: Callable[[], T]) -> T:
     """Call a function of the program in a thread, where it may use Django's ORM."""
 
     def call() -> T:

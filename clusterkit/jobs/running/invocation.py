@@ -168,7 +168,7 @@ class Invocation(NamedTuple):
         """Await the function, and then whatever it has left to the background."""
         try:
             result = await self.job._guard(work)  # noqa: SLF001 - hidden from programs
-        except (Exception, Suspended):
+        except Exception, Suspended:
             if self.job._background is not None:  # noqa: SLF001
                 await self.job._background.finish(raises=False)  # noqa: SLF001
             raise

@@ -21,7 +21,6 @@ from clusterkit.jobs.declaring.control import SoftTimeout
 from clusterkit.runtime import is_simulated, machine_time
 
 T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
 
 _AGAIN = 0.01  # seconds until the next signal, if the handler has declined to interrupt the function
 # Seconds until the next signal if the handler has not run, as when a blocking call began just after the signal. This
@@ -41,7 +40,7 @@ class SoftInterrupt(SoftTimeout, KeyboardInterrupt):
     """
 
 
-def uninterrupted(function: F) -> F:
+def uninterrupted[F: Callable[..., Any]](function: F) -> F:
     """Mark a short function during which no `SoftTimeout` may be raised."""
     _uninterrupted.add(function.__code__)
     return function
@@ -149,5 +148,5 @@ class SoftLimit:
                 task.uncancel()
 
 
-async def _awaited(work: Awaitable[T]) -> T:
+async def _awaited[T](work: Awaitable[T]) -> T:
     return await work

@@ -10,16 +10,14 @@ from concurrent.futures import Future
 from contextvars import Context
 from functools import cache
 from threading import Thread
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 _SCHEMAS = """
     SELECT nspname, pg_table_is_visible(pg_class.oid) FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
     WHERE relname = %s"""
 
 
-def without_tenant(work: Callable[[], T]) -> T:
+def without_tenant[T](work: Callable[[], T]) -> T:
     """Call a function in a new thread and context, and close the connections that it opens."""
     outcome: Future[T] = Future()
 

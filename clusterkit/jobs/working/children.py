@@ -66,7 +66,7 @@ def _size_of(record: JobRecord) -> int:
     return len(record.args) + len(record.kwargs) + len(record.result) + len(record.traceback) + _USUAL_SIZE
 
 
-def _batches(items: Iterable[T], size_of: Callable[[T], int], limit: int = _BATCH_BYTES) -> Iterator[list[T]]:
+def _batches[T](items: Iterable[T], size_of: Callable[[T], int], limit: int = _BATCH_BYTES) -> Iterator[list[T]]:
     batch: list[T] = []
     room = limit
     for item in items:

@@ -270,7 +270,7 @@ class AlarmClock:
         try:
             snapshot, _ = await self._store.read(key)
             alarms, recorded = (snapshot.alarms, snapshot.types.get(RECORDED)) if snapshot else ({}, None)
-        except (ClusterError, ValueError):
+        except ClusterError, ValueError:
             # The actor tries to read it, and reports the error. The fixed `due` keeps its notices from piling up.
             alarms, recorded = {"": Alarm(wall_time(), due=0.0)}, None
         if (first := notice_time(alarms)) is None:

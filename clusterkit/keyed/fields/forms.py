@@ -117,7 +117,7 @@ class Comparison:
                 return []
             form = self._part(next(iter(steps)), values[0], loaded[0])  # they can only differ in their one class
             return [] if form is None else [[0, len(values), form]]
-        return _runs_of(map(self._part, steps, values, loaded))
+        return _runs_of(map(self._part, steps, values, loaded, strict=False))
 
     def _sequence(self, value: Any, loaded: Any) -> Form:
         return _form(self._class(value, loaded), self._runs(range(len(value)), list(value), list(loaded)))
@@ -259,7 +259,7 @@ def _is_same_factory(one: Any, other: Any) -> bool:
         mine, theirs = (list(_captured(factory)) for factory in (one, other))
     else:
         return False
-    return len(mine) == len(theirs) and all(map(_is_same_factory, mine, theirs))
+    return len(mine) == len(theirs) and all(map(_is_same_factory, mine, theirs, strict=False))
 
 
 def _captured(function: FunctionType) -> Iterator[Any]:
@@ -293,7 +293,7 @@ class Restoration:
             if factory:
                 return defaultdict(self._factory(*factory), self._items(parts, loaded))
             return self._rebuilt(kind, parts, loaded)
-        except (LookupError, TypeError, ValueError, AttributeError, MovedFieldsError):
+        except LookupError, TypeError, ValueError, AttributeError, MovedFieldsError:
             self.failed.add(shown(name))
             return self.apply(["", parts], loaded) if name and parts and type(parts) is list else loaded
 

@@ -27,6 +27,6 @@ def _is_kept(old: Any, new: Any) -> bool:
     if type(old) is type(new) is dict:
         return all(key in new and _is_kept(part, new[key]) for key, part in old.items())
     if type(old) is type(new) is list:  # it may be a set, whose order means nothing
-        is_extended = len(old) <= len(new) and all(map(_is_kept, old, new))
+        is_extended = len(old) <= len(new) and all(map(_is_kept, old, new, strict=False))
         return is_extended or set(map(repr, old)) <= set(map(repr, new))
     return old is None or repr(old) == repr(new) or (type(old) is int and new == old + 1)

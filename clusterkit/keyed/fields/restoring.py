@@ -229,7 +229,7 @@ class StateRestorer:
         try:
             tree = parse(self._packer.pack_field(name, value))[name]
             FieldLoader(UnknownFields({})).load(tree, codec, is_strict=True)
-        except (Mismatch, UnsupportedPayload):
+        except Mismatch, UnsupportedPayload:
             if not may_convert:
                 raise
             tree = parse(allowing_losses(lambda: FieldPacker().pack(codec.from_plain(value))))

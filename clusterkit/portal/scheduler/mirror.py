@@ -3,19 +3,17 @@
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from clusterkit.errors import ClusterError
 from clusterkit.portal.keys import PortalKeys
 from clusterkit.runtime import wait_for_event
 from clusterkit.store.changes import KeyDeleted, KeyPut, Synced
 
-T = TypeVar("T")
 _RETRY = 0.5  # seconds
 logger = logging.getLogger("clusterkit.scheduler")
 
 
-class Mirror(Generic[T]):
+class Mirror[T]:
     """A local copy of the values whose keys begin with ``prefix``, indexed by the rest of the key.
 
     ``read`` parses a value, and returns None if the value should be ignored. ``changed`` is called when the copy is

@@ -332,7 +332,7 @@ class WorkerProcesses:
     def _read_code(self, name: str) -> int | None:
         try:
             return int(self._exit_file(name).read_bytes())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def _exit_file(self, name: str) -> Path:

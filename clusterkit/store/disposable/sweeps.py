@@ -36,7 +36,7 @@ class Sweeps:
 
         If the previous sweep is still running at that point, first wait for it, for a limited time.
         """
-        self._bytes_left -= sum(map(size_of, values, values.values()))
+        self._bytes_left -= sum(map(size_of, values, values.values(), strict=False))
         if self._bytes_left < 0:
             await self._wait(_WRITE_WAIT)
             if self._bytes_left < 0 and not self._tasks and not self._is_closed:

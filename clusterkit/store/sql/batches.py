@@ -127,7 +127,7 @@ class Batches:
         operations, answers = [queued.operation for queued in batch], None
         while answers is None:
             answers = await self._attempt(batch, lambda attempt: server.add(operations, attempt))
-        outcomes = list(map(additions.outcome_of, operations, answers))
+        outcomes = list(map(additions.outcome_of, operations, answers, strict=False))
         added = [queued for queued, outcome in zip(batch, outcomes, strict=True) if outcome.code == OK]
         for queued in added:
             queued.executed = "maybe"  # if a later part of its batch fails

@@ -145,7 +145,7 @@ def _holds_data(directory: Path, wall_time: Callable[[], float]) -> bool:
                 shutil.copy2(path, folder)
             with closing(ReplicaFile.open(Path(folder), "copy", "copy", wall_time)) as file:
                 replicas = [replica for part, replica in file.load().items() if part >= PARTITIONS]
-    except (OSError, StoreError):
+    except OSError, StoreError:
         return True  # it cannot be shown to be empty
     return any(map(count_keys, replicas))
 

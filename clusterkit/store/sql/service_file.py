@@ -33,7 +33,7 @@ def read_service(name: str, files: list[Path]) -> dict[str, str] | None:
     for file in files:
         try:
             text = file.read_text(errors="replace")
-        except (FileNotFoundError, NotADirectoryError, PermissionError):
+        except FileNotFoundError, NotADirectoryError, PermissionError:
             continue
         except OSError as error:
             raise ConfigError(f"cannot read the service file {file}: {error.strerror}") from None

@@ -135,7 +135,9 @@ def _is_same(now: Any, sent: Any) -> bool:
     if now is sent:
         return True
     if isinstance(sent, _SEQUENCES) and isinstance(now, (*_SEQUENCES, _array_class())):
-        return len(now) == len(sent) and (all(map(is_, now, sent)) or all(map(_is_same, now, sent)))
+        return len(now) == len(sent) and (
+            all(map(is_, now, sent, strict=False)) or all(map(_is_same, now, sent, strict=False))
+        )
     if isinstance(sent, dict) and isinstance(now, Mapping):
         return _is_same([*now], [*sent]) and _is_same([*now.values()], [*sent.values()])
     with suppress(Exception):  # `==` is the user's code
@@ -153,5 +155,5 @@ def _is_part(now: Any, sent: Any) -> bool:
     if type(now) is type(sent) is dict:
         return all(key in sent and _is_part(part, sent[key]) for key, part in now.items())
     if type(now) is type(sent) and type(now) in _SEQUENCES:
-        return len(now) == len(sent) and all(map(_is_part, now, sent))
+        return len(now) == len(sent) and all(map(_is_part, now, sent, strict=False))
     return type(now) is type(sent) and _is_same(now, sent)

@@ -236,7 +236,7 @@ def test_every_command_that_is_mentioned_exists() -> None:
             _parses(shlex.split(re.sub(r" \b[A-Z]+\b.*|\s+#.*", "", command.replace("\\|", "|")))[1:] or ["version"])
         except (click.NoSuchOption, click.exceptions.NoSuchCommand) as error:
             unknown.append(f"{place}: {error.message}")
-        except (click.ClickException, click.exceptions.Exit, Failure):
+        except click.ClickException, click.exceptions.Exit, Failure:
             pass  # an argument is missing
     assert unknown == []
 

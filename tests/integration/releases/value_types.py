@@ -12,7 +12,7 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag, IntEnum, IntFlag, StrEnum
 from pathlib import Path
-from typing import (  # noqa: UP035
+from typing import (
     Annotated,
     Any,
     Dict,

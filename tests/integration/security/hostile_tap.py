@@ -41,7 +41,7 @@ class Listener:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             await self.serve(reader, writer)
-        except (OSError, EOFError, ExceptionGroup):
+        except OSError, EOFError, ExceptionGroup:
             pass  # one end is lost
         finally:
             writer.transport.abort()

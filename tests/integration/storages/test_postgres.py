@@ -33,7 +33,7 @@ class Wire:
         self.tasks.add(asyncio.current_task())
         try:
             from_server, to_server = await asyncio.open_connection("127.0.0.1", self.port)
-        except (OSError, asyncio.CancelledError):  # Python 3.11 reports a cancelled handler as an error
+        except OSError, asyncio.CancelledError:  # Python 3.11 reports a cancelled handler as an error
             writer.close()
             return
         answers = asyncio.create_task(self.forward(from_server, writer))

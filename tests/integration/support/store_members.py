@@ -33,7 +33,7 @@ def unpack_release(commit, folder):
     """Extract the package of a commit. Skips the test without git or that commit."""
     try:
         archive = subprocess.run(["git", "archive", commit, "clusterkit"], cwd=ROOT, capture_output=True, check=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         pytest.skip(
             f"needs git and the commit {commit} of this repository: in a shallow clone, run git fetch --unshallow"
         )

@@ -205,7 +205,7 @@ def test_a_mutated_proof_is_never_accepted(name: str) -> None:
         raw[bit // 8] ^= 1 << bit % 8
         try:
             effects = parse(bytes(raw))
-        except (ProtocolError, JoinError):
+        except ProtocolError, JoinError:
             continue
         assert isinstance(effects, list)
         assert all(isinstance(effect, Write | Challenged) for effect in effects)
@@ -229,7 +229,7 @@ def test_a_record_with_any_single_bit_flipped_is_never_accepted() -> None:
         assert len(list(reader.feed(first))) == 1
         try:
             accepted += len(list(reader.feed(flipped)))
-        except (InvalidChecksum, ProtocolError):
+        except InvalidChecksum, ProtocolError:
             errors += 1
         else:
             waiting += reader.inside_record  # its length says that more is to come

@@ -70,10 +70,8 @@ class Shop(GenServer):
     @call
     async def page(self, how: str, on: str) -> None:
         await asyncio.sleep(0.1)
-        try:
+        with suppress(CallTimeout, TimeoutError, CallCycle):
             await wait_for_tip(self.node.ref(Adviser, "adviser", on=on), how)
-        except* (CallTimeout, TimeoutError, CallCycle):
-            pass
 
     @call
     async def stock(self) -> int:

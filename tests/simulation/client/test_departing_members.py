@@ -147,7 +147,7 @@ async def test_a_request_at_any_moment_of_a_departure_runs_once(depart, latency)
     async with SimCluster(3, conditions=Conditions(latency=latency)) as sim, AsyncExitStack() as stack:
         await sim["b"].start(ledger := Ledger(), name="ledger")
         clients = [await stack.enter_async_context(client_of(sim, "a")) for _ in range(50)]
-        await asyncio.gather(depart(sim), *map(book, clients, range(50)))
+        await asyncio.gather(depart(sim), *map(book, clients, range(50), strict=False))
         await asyncio.sleep(1)
         assert ledger.booked == dict.fromkeys(range(50), 1)
 

@@ -70,7 +70,7 @@ class History:
         except ResultLost as error:
             if self.answers[request] and not program.may_fail and error.reason != "too_large":
                 self.problems.append(f"{request} was answered, and its result is now lost: {error.reason}")
-        except (OperationError, Fatal, TimeoutError):
+        except OperationError, Fatal, TimeoutError:
             return False
         except Exception as error:
             self.problems.append(f"{request} raises {error!r}")

@@ -216,7 +216,7 @@ class World:
                         await self._write(node, lock, chance)
                         if self.lives[node].channel.is_cut_off and chance.random() < 0.5:
                             await asyncio.sleep(2 * LEASE)  # until it is lost
-            except (ClusterError, OSError):
+            except ClusterError, OSError:
                 pass
             await asyncio.sleep(chance.uniform(0, 0.2))
 
@@ -253,7 +253,7 @@ class World:
                         await lock.finish()
                         self.note("done", name, 0, node)
                         break
-                except (ClusterError, OSError):
+                except ClusterError, OSError:
                     await asyncio.sleep(0.05)
             await asyncio.sleep(chance.uniform(0, 2.0))
 

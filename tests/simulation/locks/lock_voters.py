@@ -133,7 +133,7 @@ class Voters:
             await asyncio.sleep(self.chance.uniform(0, LEASE))
             try:
                 await self._running[name].admit()
-            except (ClusterError, OSError, TimeoutError):
+            except ClusterError, OSError, TimeoutError:
                 continue
             return
 

@@ -388,7 +388,7 @@ class Program:
         await self.check()
         verbs = {caller: self.chance.choices(["insert", "remove"], k=2) for caller in await self.callers(name, by)}
         verbs[name] = self.chance.choices(["leave", "join"], k=self.chance.randrange(3))
-        await asyncio.gather(*map(call_in_turn, verbs, verbs.values()))
+        await asyncio.gather(*map(call_in_turn, verbs, verbs.values(), strict=False))
         await asyncio.sleep(8)
         weights = {*self.model.remembered(name), *self.model.lists[HOME].pop(name, ())}
         self.model.known[HOME, name] = weights

@@ -123,7 +123,7 @@ async def test_two_members_that_leave_together_leave_the_store_to_the_third(tmp_
         for other in (stayer, leavers[0]):
             machines.world.shape(Conditions(latency=0.2, jitter=0), leavers[1], other)
             machines.world.shape(Conditions(latency=0.2, jitter=0), other, leavers[1])
-        await asyncio.gather(*map(leave, leavers, (0.1, 0.1 + delay)))
+        await asyncio.gather(*map(leave, leavers, (0.1, 0.1 + delay), strict=False))
         await machines.write(stayer, "new")
         assert voters(machines[stayer]) == {stayer}
 

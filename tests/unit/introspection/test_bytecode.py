@@ -58,7 +58,7 @@ def test_functions_that_need_no_running_loop_are_not_flagged(job: Any) -> None:
 def catches_the_lack_of_a_loop() -> None:
     try:
         loop = asyncio.get_running_loop()
-    except (OSError, RuntimeError):
+    except OSError, RuntimeError:
         return
     loop.create_task(work())  # noqa: RUF006
 

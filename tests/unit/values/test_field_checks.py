@@ -8,7 +8,7 @@ from decimal import Decimal
 from enum import Enum, IntEnum, IntFlag, StrEnum
 from operator import getitem
 from types import GenericAlias
-from typing import Annotated, Any, ClassVar, Dict, Final, List, Literal, NewType, Optional, Tuple, TypeVar, Union, cast  # noqa: UP035
+from typing import Annotated, Any, ClassVar, Dict, Final, List, Literal, NewType, Optional, Tuple, TypeVar, Union, cast
 
 import pytest
 
@@ -101,7 +101,7 @@ FITS: list[tuple[Any, Any, Any]] = [
     (set[tuple[int, ...]], {(1, 2)}, {(1, 2)}),
     (frozenset[Colour], frozenset(["red"]), frozenset([Colour.RED])),
     (int | None, None, None),
-    (Optional[int], 5, 5),  # noqa: UP045
+    (Optional[int], 5, 5),
     (Union[str, list[int]], [1], [1]),  # noqa: UP007
     (int | float, 1.5, 1.5),
     (tuple[int, ...] | tuple[str, ...], ["a"], ("a",)),

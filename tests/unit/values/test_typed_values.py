@@ -285,7 +285,7 @@ SAME: list[tuple[Any, Any]] = [
     (list[np.ndarray], [np.array(5)]),
     (date | None, DAY),
     (date | None, None),
-    (Optional[Decimal], PI),  # noqa: UP045
+    (Optional[Decimal], PI),
     (Decimal | date | str, DAY),
     (Decimal | date | str, "2026-01-02"),
     (list[date] | list[Decimal], [PI]),

@@ -36,7 +36,7 @@ Prices = TypeAliasType("Prices", dict[str, Decimal | None])
 class Contact:
     name: str
     email: str | None = None
-    born: Optional[date] = None  # noqa: UP045 - programs use both forms
+    born: Optional[date] = None
 
 
 @dataclass(frozen=True, slots=True)

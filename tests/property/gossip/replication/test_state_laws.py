@@ -191,7 +191,7 @@ def test_any_object_is_read_or_refused(body: Any) -> None:
     for read in READERS:
         try:
             read(body)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             continue
 
 
@@ -209,6 +209,6 @@ def test_a_frame_with_one_changed_field_is_read_or_refused(
     path = data.draw(st.sampled_from(places(body)))
     try:
         taken = read(changed(body, path, data.draw(plain)))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return
     assert isinstance(taken, Full | Delta)
