@@ -2,7 +2,6 @@
 
 import math
 import os
-import sys
 from argparse import Namespace
 from itertools import count
 
@@ -215,7 +214,7 @@ def test_the_runner_continues_after_a_failure(monkeypatch, tmp_path):
     (tmp_path / "benchmarks" / "good.py").write_text("import pathlib, sys; pathlib.Path(sys.argv[1]).touch()")
     monkeypatch.setattr(report, "ROOT", tmp_path)
     monkeypatch.setattr(runner, "BENCHMARKS", {name: runner.Benchmark(name, "rivals", 1) for name in ("bad", "good")})
-    assert runner.run_all(["bad", "good"], sys.executable, write=True) == ["bad"]
+    assert runner.run_all(["bad", "good"], write=True) == ["bad"]
     assert (tmp_path / "--write").exists()
 
 

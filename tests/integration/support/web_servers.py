@@ -58,7 +58,7 @@ async def serve(*command: str) -> AsyncIterator[WebServer]:
     finally:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
-        await process.wait()
+        await process.communicate()  # `wait` would return while dying workers still hold the pipe
 
 
 @asynccontextmanager
