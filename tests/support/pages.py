@@ -16,6 +16,8 @@ import re
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.util import module_from_spec
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -98,7 +100,7 @@ def run(blocks: list[Block]) -> None:
     """Run the Python blocks of one page in order. An error names the page and the line."""
     names: dict[str, Any] = {}
     for block in blocks:
-        module = ModuleType(f"{block.page.stem}_{block.line}".replace("-", "_"))
+        module = module_for(block.page, f"{block.page.stem}_{block.line}".replace("-", "_"))
         sys.modules[module.__name__] = module  # types that are sent between nodes are looked up here
         module.__dict__.update({name: value for name, value in names.items() if not name.startswith("__")})
         names = module.__dict__
@@ -108,6 +110,13 @@ def run(blocks: list[Block]) -> None:
             raise AssertionError(f"{block}: {type(error).__name__}: {error}") from error
         finally:
             del sys.modules[module.__name__]
+            if hasattr(engine := names.get("engine"), "dispose"):  # a program leaves its connections to its exit
+                engine.dispose()
+
+
+def module_for(page: Path, name: str) -> ModuleType:
+    """Return an empty module for code from a page. Without a loader, a traceback through it would warn."""
+    return module_from_spec(ModuleSpec(name, SourceFileLoader(name, str(page))))
 
 
 def _run(block: Block, names: dict[str, Any]) -> None:

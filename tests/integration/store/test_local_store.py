@@ -25,6 +25,7 @@ async def main():
 
 asyncio.run(main())
 """
+STRICT = sys.executable, "-W", "error", "-W", "ignore:This process:DeprecationWarning"  # of a fork with threads
 FORK = """
 import asyncio, os, sys
 from clusterkit.errors import UsageError
@@ -84,7 +85,7 @@ def test_a_killed_process_loses_no_acknowledged_write(tmp_path: Path) -> None:
 
 def test_a_forked_child_leaves_the_store_to_its_parent(tmp_path: Path) -> None:
     path = tmp_path / "store.sqlite"
-    subprocess.run([sys.executable, "-W", "error", "-c", FORK, str(path)], check=True, timeout=60)
+    subprocess.run([*STRICT, "-c", FORK, str(path)], check=True, timeout=60)
     file = StoreFile.open(path)
     assert [(key, unpack(record.packed)) for key, record in file.records] == [("ada", 2)]
     file.close()
@@ -92,7 +93,7 @@ def test_a_forked_child_leaves_the_store_to_its_parent(tmp_path: Path) -> None:
 
 def test_a_forked_child_that_ends_takes_no_write_with_it(tmp_path: Path) -> None:
     path = tmp_path / "store.sqlite"
-    subprocess.run([sys.executable, "-W", "error", "-c", FORK_AND_EXIT, str(path)], check=True, timeout=60)
+    subprocess.run([*STRICT, "-c", FORK_AND_EXIT, str(path)], check=True, timeout=60)
     file = StoreFile.open(path)
     assert file.revision == 2
     file.close()

@@ -11,14 +11,13 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from types import ModuleType
 
 import pytest
 
 from clusterkit.runtime import now
 from clusterkit.testing import Conditions, SimCluster, simulate
 from tests.support.marks import long
-from tests.support.pages import ROOT, blocks_of
+from tests.support.pages import ROOT, blocks_of, module_for
 from tests.support.plants import failed_assertion
 
 RECIPES = ROOT / "docs/guides/recipes.md"
@@ -35,7 +34,7 @@ def load(words, page=RECIPES, *, replace=None):
     if replace is not None:
         assert replace[0] in text
         text = text.replace(*replace)
-    module = ModuleType(page.stem)
+    module = module_for(page, page.stem)
     exec(block.compiled(text), vars(module))
     return module
 

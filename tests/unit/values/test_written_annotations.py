@@ -1,6 +1,5 @@
 """Annotations are read without evaluating names that are not there yet."""
 
-
 from clusterkit.values.hints import written_annotations
 
 
