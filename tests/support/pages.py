@@ -116,7 +116,7 @@ def run(blocks: list[Block]) -> None:
 
 def module_for(page: Path, name: str) -> ModuleType:
     """Return an empty module for code from a page. Without a loader, a traceback through it would warn."""
-    return module_from_spec(ModuleSpec(name, SourceFileLoader(name, str(page))))
+    return module_from_spec(ModuleSpec(name, SourceFileLoader(name, str(page)), origin=str(page)))
 
 
 def _run(block: Block, names: dict[str, Any]) -> None:
