@@ -1,13 +1,13 @@
 """The Django example under servers that load it once and then fork their workers."""
 
 import os
-import shutil
 import signal
 import socket
 import subprocess
 import sys
 import time
 from contextlib import contextmanager, suppress
+from importlib.util import find_spec
 from pathlib import Path
 
 import httpx
@@ -18,17 +18,18 @@ from tests.integration.support.web_servers import TIMEOUT, isolate_group
 pytestmark = pytest.mark.slow
 
 HERE = Path(__file__).parent
-UWSGI = shutil.which("uwsgi", path=Path(sys.executable).parent)
+# Python calls this hook from C, so the module runs without a Python frame around it, as the program `uwsgi` does.
+START_UWSGI = "import pyuwsgi, sys; sys.__interactivehook__ = pyuwsgi.run"
 
 
 def command_of(server, descriptor):
     name, *options = server.split()
     if name == "gunicorn":
         return [sys.executable, "-m", name, f"--bind=fd://{descriptor}", "--workers=2", *options, "chat_site"]
-    if UWSGI is None:
-        pytest.skip("uWSGI is not installed: pip install uwsgi")
+    if not find_spec("pyuwsgi"):
+        pytest.skip("uWSGI is not installed as a module: `.ci/run real_time` builds it")
     options += "--processes=2", "--enable-threads", "--need-app", "--die-on-term", f"--home={sys.prefix}"
-    return [UWSGI, f"--http-socket=fd://{descriptor}", *options, "--module=chat_site"]
+    return [sys.executable, "-ic", START_UWSGI, f"--http-socket=fd://{descriptor}", *options, "--module=chat_site"]
 
 
 @contextmanager
