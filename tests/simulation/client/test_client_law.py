@@ -110,7 +110,7 @@ MESSAGE_FAULTS = {  # the rule that it breaks, an entrance and a first seed to t
     "links are not carried": ("order of actors", DIRECT, 0, "transport.detour.Detour.casts", lambda _: set()),
     "topics are not carried": ("order of topics", DIRECT, 0, "topics.outbox.TopicOutbox.last", None),
     "recalled casts are dropped": ("no loss", DIRECT, 0, "client.carrier.Carrier._cast_again", drop),
-    "a subscriber takes repeats": ("once", DIRECT, 0, "client.topics._Subscriber._is_repeat", lambda *_: False),
+    "a subscriber takes repeats": ("once", DIRECT, 2, "client.topics._Subscriber._is_repeat", lambda *_: False),
     "locks stay with the member": ("lock kept", DIRECT, 0, f"{CONNECTOR}.quickest", stay),
     "a client never stays": ("order of actors", DIRECT, 3, "client.operations.should_stay", refuse),
     "a member is its address": ("lock kept", SECOND, 50, f"{CONNECTOR}._connect", identify_by_address),
