@@ -86,6 +86,8 @@ class Refusal:
 
     def _watch(self, db: sqlite3.Connection) -> bool:
         """Watch a connection if it leads to a refused file. Return False if it is closed, or of another thread."""
+        with suppress(sqlite3.Error):  # this waits for the connection without the GIL, which a statement would keep
+            sqlite3.Connection.serialize(db, name="no such schema")
         try:
             rows = sqlite3.Cursor(db).execute("PRAGMA database_list").fetchall()
         except sqlite3.Error:

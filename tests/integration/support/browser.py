@@ -104,4 +104,4 @@ async def chromium(folder: Path) -> AsyncIterator[Browser]:
     finally:
         if process.returncode is None:
             process.kill()
-            await process.wait()
+        await process.communicate()  # `wait` would return while its other processes still hold the pipe
