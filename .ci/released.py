@@ -71,6 +71,8 @@ def unpack_with_todays_package(folder: Path) -> None:
     # Only the tests are adapted. The pages and the examples stay exactly as users have them.
     for file in (folder / "tests").rglob("*.py"):
         file.write_text(follow_moves(file.read_text(encoding="utf-8")), encoding="utf-8")
+    for name in PLAN["todays_support"]:
+        shutil.copy(ROOT / name, folder / name)
 
 
 def check_programs() -> list[str]:
