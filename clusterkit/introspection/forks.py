@@ -41,7 +41,7 @@ def fork() -> int:
 
 
 def forget_event_loop() -> None:
-    """Leave the thread without an event loop, also after a fork that has bypassed the hooks of asyncio."""
+    """Leave the thread without an event loop, even when the fork has bypassed the hooks of asyncio."""
     asyncio._set_running_loop(None)  # it is in `asyncio.__all__`
     sys.set_asyncgen_hooks(None, None)
     policy = getattr(asyncio.events, "_event_loop_policy", None)
