@@ -5,7 +5,11 @@ import os
 from asgiref.sync import async_to_sync
 from channels.layers import get_channel_layer
 from chat.wsgi import application as chat
+from django.conf import settings
 from django.core.cache import cache
+
+if "CLUSTERKIT_DATABASE" not in os.environ:  # the example would keep a database in its own folder
+    del settings.CACHES["default"]["OPTIONS"]["database"]
 
 cache.set("loads", 0, None)
 cache.incr("loads")
