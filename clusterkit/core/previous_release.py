@@ -14,6 +14,9 @@ that reads stored data is not listed, because it stays.
     A Transfer of 0.12 refuses to spread a worker unless its host's record has ``can_spread``.
 ``checks field``
     0.12 exchanges the marks of replicas only with members that publish ``"checks": True``.
+``columns``
+    0.12 cannot read a payload in columns. It gets rows, also in place of a relayed or queued payload in columns.
+    Afterwards only a peer that names no release, such as the member among the examples, needs them.
 ``detail handler``
     0.12 gives its full report on a deadlock only to a request with the handler ``detail``.
 ``era of views``

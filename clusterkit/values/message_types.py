@@ -132,7 +132,7 @@ def type_of_class(cls: type) -> "MessageType | None":
 class MessageType:
     """Converts the objects of one marked class to and from their fields."""
 
-    __slots__ = ("_checks", "_fields", "all_codecs", "cls", "form", "home", "name", "typed")
+    __slots__ = ("_checks", "all_codecs", "cls", "form", "home", "name", "plain", "record", "typed")
 
     def __init__(self, cls: type[Any], name: str | None) -> None:
         _check_class(cls)
@@ -140,10 +140,11 @@ class MessageType:
         self.form = cls  # the dataclass that declares the fields
         self.home = home_of(cls)
         self.name = _check_name(self.home if name is None else name, self.home)
-        self._fields = DataclassRecord(cls)
+        self.record = DataclassRecord(cls)
         self._checks: dict[str, Check] | None = None
         self.all_codecs: dict[str, Codec] = {}  # of all fields; complete once `codecs` has been read
         self.typed: dict[str, Codec] = {}  # fields with values that msgpack cannot carry
+        self.plain: set[str] = set()  # fields whose check only looks at types, and so agrees with their codec
 
     def stand_for(self, cls: type[Any]) -> None:
         """Mark ``cls``, one of the library's own classes, so that it is sent as this message type.
@@ -165,7 +166,7 @@ class MessageType:
         self._compile(hints)
 
     def _compile(self, hints: dict[str, Any]) -> dict[str, Check]:
-        return {name: self._compile_field(name, hints[name]) for name in self._fields.names}
+        return {name: self._compile_field(name, hints[name]) for name in self.record.names}
 
     def _compile_field(self, name: str, annotation: Any) -> Check:
         typed: list[type] = []
@@ -184,6 +185,8 @@ class MessageType:
             raise TypeError(f"{self.home}.{name}: {error}") from error
         if typed or any(part.packs or type(part) is ReferenceCodec for part in all_parts(compiled.codec)):
             self.typed[name] = compiled.codec
+        elif not any(part.unpacks or part.literals for part in all_parts(compiled.codec)):
+            self.plain.add(name)
         self.all_codecs[name] = compiled.codec
         return check
 
@@ -203,7 +206,7 @@ class MessageType:
 
     def read(self, value: Any) -> dict[str, Any]:
         """Return the unchecked fields of an object; raises `Mismatch` for a field that cannot be read."""
-        return self._fields.read(value)
+        return self.record.read(value)
 
     def tagged(self, fields: dict[str, Any]) -> dict[str, Any]:
         """Convert fields for sending: values that msgpack cannot carry are tagged; raises `Mismatch`."""
@@ -237,15 +240,19 @@ class MessageType:
                 raise
         return checked
 
+    def check_all(self, name: str, values: list[Any]) -> list[Any]:
+        """Like `check`, for the values that many objects have in one field."""
+        return [*map(self._ready_checks()[name], values)]
+
     def sift(self, fields: dict[str, Any]) -> None:
         """Remove unknown fields that are None; raises `Mismatch` for any other unknown field."""
         self._ready_checks()
-        self._fields.sift(fields)
+        self.record.sift(fields)
 
     def build(self, fields: dict[str, Any]) -> Any:
         """Build an object from received fields, after `sift`. Raises `Mismatch`."""
         checked = self.check(fields)
-        return load_object(self._fields, self._fields.build, checked, checked, {})
+        return load_object(self.record, self.record.build, checked, checked, {})
 
 
 class _ClockType(MessageType):

@@ -24,8 +24,8 @@ NODE_ID_NAME = "clusterkit.NodeId (needs 0.5.0)"
 
 
 def received_by[T](kernel: Any, unpack: Callable[..., T], *arguments: Any) -> T:
-    """Return ``unpack(*arguments)``. The references that it decodes belong to ``kernel``."""
-    token = RECEIVER.set(kernel)
+    """Return ``unpack(*arguments)``. The references that it decodes belong to ``kernel``, unless that is None."""
+    token = RECEIVER.set(RECEIVER.get() if kernel is None else kernel)
     try:
         return unpack(*arguments)
     finally:

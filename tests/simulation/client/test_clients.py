@@ -40,7 +40,7 @@ from clusterkit.kernel.inbound import GATEWAY
 from clusterkit.runtime import now, rng
 from clusterkit.testing.machine import Machine
 from clusterkit.testing.sim_cluster import COOKIE
-from clusterkit.values import message_types, payload
+from clusterkit.values import message_types, opening
 from clusterkit.wire.proof import Role
 from tests.support.carts import Cart, actor_ring, key_owned_by
 
@@ -175,7 +175,7 @@ async def test_a_member_passes_on_a_value_whose_class_it_lacks(monkeypatch):
         is_client = asyncio.current_task().get_name().startswith("client-")
         return message_types.find_type(name) if is_client else None
 
-    monkeypatch.setattr(payload, "find_type", find_type)
+    monkeypatch.setattr(opening, "find_type", find_type)
     async with shop_with_client("a") as (_, shop), shop.topic("sales").subscribe() as sales:
         await shop.topic("sales").publish(Receipt(30))
         assert (await anext(sales)).value == Receipt(30)
