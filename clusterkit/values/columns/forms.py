@@ -14,6 +14,7 @@ import msgpack
 from clusterkit.values.packer import pack
 from clusterkit.values.payload_checks import MAX_DEPTH, MAX_WALKED, MAX_WIDTH
 from clusterkit.values.segments import NARROW
+from clusterkit.values.wide import Wide
 
 MARK = b"\xc1"  # msgpack never uses this byte
 _HEAD = 6  # the most bytes that msgpack writes before the content of a container or an extension
@@ -146,14 +147,14 @@ def rows_of(column: Column) -> list[Any]:
     return column.join([*map(rows_of, column.parts)]) if isinstance(column, Form) else column
 
 
-def pack_columns(column: Column) -> tuple[bytes, int]:
+def pack_columns(column: Column, *, is_wide: bool) -> tuple[bytes, int]:
     """Return the payload in columns for a column with one value, and an upper bound of its size as rows.
 
-    Return no bytes if the value has too few extensions to gain, or if a column is longer than a list may be.
+    Return no bytes if the value has too few extensions to gain, or if a column is longer than a list of this payload may be.
     """
     forms = [*_forms_in(column)]
-    is_narrow = all(_length(part) <= MAX_WIDTH for form in forms for part in form.parts)
-    if not is_narrow or sum(_length(form) for form in forms if form.kind == TAGS) <= NARROW:
+    may_be_sent = is_wide or all(_length(part) <= MAX_WIDTH for form in forms for part in form.parts)
+    if not may_be_sent or sum(_length(form) for form in forms if form.kind == TAGS) <= NARROW:
         return b"", 0
     payload = MARK + pack(_as_maps(column))
     repeated = sum(_length(form) * len(pack(form.layout)) for form in forms if form.kind in (FIELDS, TAGS))
@@ -203,6 +204,6 @@ def as_rows(payload: bytes) -> bytes:
         return payload
     try:
         [value] = rows_of(unpack_columns(payload, msgpack.unpackb))
-        return pack(value)
+        return Wide(pack(value)) if type(payload) is Wide else pack(value)
     except Exception:  # noqa: BLE001 - it is damaged, so its reader refuses it
         return payload

@@ -28,10 +28,13 @@ _LONG = 4_096  # bytes on average, from which the copies of strings and arrays c
 class Packing:
     """Takes one value apart, and gives up beyond ``maximum`` bytes. ``limit`` is the size of one message."""
 
-    def __init__(self, limit: int, maximum: int) -> None:
+    def __init__(self, limit: int, maximum: int, *, may_be_wide: bool) -> None:
         self._limit = limit
         self._room = maximum  # what the `least_size` so far has left of it
         self._budget = Budget()
+        self._may_be_wide = may_be_wide
+        self.is_wide = False
+        """Whether a container has more than `MAX_WIDTH` elements. The budget keeps them all below `MAX_ITEMS`."""
 
     def column(self, codec: Codec, values: list[Any], depth: int = 1) -> Column:
         """Convert values that are ``depth`` levels deep. Return the same list if none of them changes."""
@@ -73,7 +76,8 @@ class Packing:
         """Count elements before they are copied into a column, because one container may occur in many places."""
         self._count(elements := sum(map(len, containers)))
         self._budget.spend(elements)
-        require(elements <= MAX_WIDTH or max(map(len, containers)) <= MAX_WIDTH)
+        self.is_wide |= elements > MAX_WIDTH and max(map(len, containers)) > MAX_WIDTH
+        require(self._may_be_wide or not self.is_wide)
 
     # Each of the following returns None for values that must be converted one by one.
 
@@ -132,7 +136,9 @@ class Packing:
             return self._parts(codec, values, Form.groups(values, [*map(type, unsets)]), [], depth)
 
         content = self._fields(form, writer.codecs | dict.fromkeys(dated, PLAIN), depth)
-        return Form(TAGS, [TYPED_EXT, writer.tag], [content] if unmarked else [content, unsets])
+        return Form(
+            TAGS, [TYPED_EXT, writer.tag], [content] if unmarked else [content, self.column(PLAIN, unsets, depth)]
+        )
 
     def _messages(self, kind: MessageType, values: list[Any], depth: int) -> Column | None:
         if not kind.record.names:
@@ -146,14 +152,17 @@ class Packing:
 
     def _fields(self, form: Form, codecs: dict[str, Codec], depth: int) -> Form:
         self._budget.enter(depth + 1)
-        self._count(sum(map(len, form.parts)))
+        self._count(fields := sum(map(len, form.parts)))
+        self._budget.spend(fields)
         return form._replace(
             parts=[self.column(codecs.get(name, PLAIN), part, depth + 2) for name, part in form.named().items()]
         )
 
     def _one_by_one(self, codec: Codec, values: list[Any], depth: int) -> Column:
         known: dict[int, Any] = {}
-        self._count(sum(least_size(batch, known) for batch in batched(values, MAX_WIDTH, strict=False)), len(values))
+        size = sum(least_size(batch, known) for batch in batched(values, MAX_WIDTH, strict=False))
+        self._count(size, len(values))
+        self._budget.spend(size)
         packed = [*map(codec.pack, values)]
 
         # Decimals, UUIDs and the like need their tag only once.
