@@ -43,6 +43,16 @@ def test_merge_is_the_least_upper_bound_including_timestamps(
         assert one.merge(two) <= three
 
 
+@given(clocks, clocks)
+def test_merge_takes_the_greater_count_of_each_node_with_its_stamps(one: VectorClock, two: VectorClock) -> None:
+    model: dict[str, Any] = {}
+    for node in {*one, *two}:
+        count = max(one.get(node), two.get(node))
+        stamps = [stamp for clock in (one, two) if clock.get(node) == count and (stamp := clock.stamp(node))]
+        model[node] = [count, min(stamps)[0], max(last for _, last in stamps)] if stamps else count
+    assert whole(one.merge(two)) == model
+
+
 @given(clocks, clocks, clocks)
 def test_compare_agrees_with_the_partial_order(one: VectorClock, two: VectorClock, three: VectorClock) -> None:
     assert one <= one

@@ -4,7 +4,7 @@ Most laws are tried with tokens of 8 and 12 bits, where nearly every token colli
 """
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from fractions import Fraction
 from hashlib import sha256
 from itertools import pairwise
@@ -275,6 +275,73 @@ def test_diff_reports_exactly_the_keys_that_move(
         found = [(move.source, move.target) for move in difference.moves if move.start <= token < move.end]
         assert found == ([pair] if pair[0] != pair[1] else [])
     assert 0 <= difference.fraction <= 1
+
+
+@given(memberships, st.dictionaries(names, st.integers(0, 4), max_size=2), st.data())
+def test_diff_of_similar_rings_agrees_with_the_owner_of_every_token(
+    before: dict[str, int], changes: dict[str, int], data: st.DataObject
+) -> None:
+    if before:
+        changes[data.draw(st.sampled_from(sorted(before)))] = data.draw(st.integers(0, 4))
+    after = {name: weight for name, weight in (before | changes).items() if weight}
+    old, new = HashRing(before, tokens=SCHEMES[0]), HashRing(after, tokens=SCHEMES[0])
+
+    def owner(order: list[tuple[int, str]], token: int) -> str | None:
+        return next((name for at, name in order if at > token), order[0][1] if order else None)
+
+    orders = brute_order(old, before), brute_order(new, after)
+    pairs = [(token, owner(orders[0], token), owner(orders[1], token)) for token in range(256)]
+    moves = old.diff(new).moves
+    moved = [(token, move.source, move.target) for move in moves for token in range(move.start, move.end)]
+    assert moved == [(token, source, target) for token, source, target in pairs if source != target]
+
+
+@dataclass(frozen=True)
+class Run:
+    """Two runs of one node are equal, although they differ in rank."""
+
+    name: str
+    incarnation: int = field(compare=False)
+
+
+runs = st.dictionaries(st.builds(Run, st.sampled_from("abcdefghijkl"), st.integers(0, 2)), weights, max_size=12)
+
+
+@given(runs, runs, st.integers(0, 12))
+def test_merge_and_intersect_give_the_ring_that_a_build_gives(
+    one: dict[Run, int], changes: dict[Run, int], count: int
+) -> None:
+    changed = dict([*changes.items()][:count])
+    two = changed | {run: weight for run, weight in [*one.items()][count // 4 :] if run not in changed}
+    first, second = HashRing(one, tokens=SCHEMES[0]), HashRing(two, tokens=SCHEMES[0])
+    for ring, better, kept in (first | second, max, {*one, *two}), (first & second, min, one.keys() & two.keys()):
+        model = {}
+        for run in kept:
+            both = [(other.incarnation, weight) for other, weight in [*one.items(), *two.items()] if other == run]
+            incarnations, its_weights = zip(*both, strict=True)
+            model[Run(run.name, better(incarnations))] = better(its_weights)
+        built = HashRing(model, tokens=SCHEMES[0])
+        assert repr((ring.to_dict(), list(ring))) == repr((built.to_dict(), list(built)))
+        assert not model or owners(ring) == owners(built)
+
+
+class AlwaysShedding(BoundedLoad[str]):
+    def release(self, key: str | bytes) -> None:
+        del self._keys[self._placed.pop(key)][key]
+        self._shed()
+
+
+@given(populated, st.permutations(KEYS), st.fractions(1, Fraction(3, 2)))
+def test_release_moves_the_keys_that_a_look_at_every_node_would_move(
+    members: dict[str, int], keys: list[str], c: Fraction
+) -> None:
+    ring = HashRing(members, tokens=SCHEMES[1])
+    loads, model = BoundedLoad(ring, c), AlwaysShedding(ring, c)
+    assert [*map(loads.assign, KEYS)] == [*map(model.assign, KEYS)]
+    while keys:
+        loads.release(keys[-1])
+        model.release(keys.pop())
+        assert [*map(loads.assign, keys)] == [*map(model.assign, keys)]
 
 
 @dataclass(frozen=True)

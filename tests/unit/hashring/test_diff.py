@@ -8,12 +8,13 @@ EMPTY: list[tuple[str, list[int]]] = []
 
 
 def moves(old: list[tuple[str, list[int]]], new: list[tuple[str, list[int]]]) -> list[tuple[int, int, object, object]]:
-    found = compare_rings(build(old, 4), build(new, 4), 4).moves
+    changed = [token for _, tokens in [*old, *new] for token in tokens]
+    found = compare_rings(build(old, 4), build(new, 4), 4, changed).moves
     return [(move.start, move.end, move.source, move.target) for move in found]
 
 
 def test_equal_rings_move_nothing() -> None:
-    difference = compare_rings(build([("a", [3])], 4), build([("a", [3])], 4), 4)
+    difference = compare_rings(build([("a", [3])], 4), build([("a", [3])], 4), 4, [3])
     assert not difference
     assert (difference.moves, difference.fraction, difference.fractions()) == ((), 0.0, {})
 
