@@ -10,6 +10,8 @@ that reads stored data is not listed, because it stays.
 ``aware datetimes``
     0.12 does not know pydantic's ``AwareDatetime``, so while a peer runs it, such a value keeps its zone only as a
     field. `has_previous_peer` exists for that.
+``batches of keys``
+    A member of 0.12 lacks ``store.read_many`` and ``store.write_many``, so a client then sends a request for each key.
 ``can spread``
     A Transfer of 0.12 refuses to spread a worker unless its host's record has ``can_spread``.
 ``checks field``
