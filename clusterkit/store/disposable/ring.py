@@ -95,7 +95,7 @@ class RingTable(Table):
 
     async def delete(self, keys: Sequence[str]) -> None:
         """Delete keys."""
-        await self._store._delete_many(keys)  # noqa: SLF001 - it is not part of the public interface
+        await self._store.delete_many(keys)
 
     async def clear(self) -> int:
         """Delete all keys, and return how many there were."""

@@ -116,7 +116,7 @@ class DisposableStore:
     async def put_many(self, values: Mapping[str, Any], *, ttl: float | None = None) -> None:
         """Write several values."""
         encoded, ttl = {key: self._fit(key, value) for key, value in values.items()}, check_ttl(ttl)
-        await self._delete_many(key for key, value in encoded.items() if value is None)
+        await self.delete_many(key for key, value in encoded.items() if value is None)
         for batch in self._batches({key: value for key, value in encoded.items() if value is not None}):
             await self.table.put(batch, ttl)
 
@@ -140,7 +140,8 @@ class DisposableStore:
         elif not (await self.table.swap(key, version, None, None) if version else await self.table.row(key) is None):
             raise _conflict(key)
 
-    async def _delete_many(self, keys: Iterable[str]) -> None:
+    async def delete_many(self, keys: Iterable[str]) -> None:
+        """Delete several keys."""
         for batch in self._batches(dict.fromkeys(keys, 0)):
             await self.table.delete(list(batch))
 

@@ -107,6 +107,10 @@ async def store_many_items(cell):
     await done(store.put_many(values, **OPTIONS))
     same(await done(store.get_many(values)), values)
     same(await following(store.items(cell.key, after=f"{cell.key}1")), (f"{cell.key}2", cell.second))
+    await done(store.delete_many([f"{cell.key}1", "missing"]))
+    same(await done(store.get_many(values)), {f"{cell.key}2": cell.second})
+    await done(store.delete_many(values, fence=OPTIONS["fence"]))
+    same(await done(store.get_many(values)), {})
 
 
 @operation
@@ -192,3 +196,5 @@ async def local_store(cell):
         for watch in store.watch("1"), store.watch(key="1"):
             async with watch as changes:
                 same((await anext(changes)).value, cell.second)
+        await store.delete_many(["1", "2"], fence=OPTIONS["fence"])
+        same(await listed(store.items()), [(key, cell.second) for key in "34"])
