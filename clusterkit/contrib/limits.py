@@ -17,7 +17,7 @@ from limits.errors import StorageError
 
 from clusterkit.contrib.access import Access, Work
 from clusterkit.contrib.disposable import CheckedAccess, open_store
-from clusterkit.contrib.pieces import delete_keys, store_key
+from clusterkit.contrib.pieces import store_key
 from clusterkit.contrib.windows import Exceeded, MovingWindow, SlidingWindow, acquire_moving, acquire_sliding
 from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ClusterError, ConfigError
@@ -111,7 +111,7 @@ class _StorageBase:
     def clear(self, key: str) -> Any:
         """Reset one limit."""
         keys = [store_key(strategy + key) for strategy in (_FIXED, _MOVING, _SLIDING)]
-        return self._run(lambda store: delete_keys(store, keys))
+        return self._run(lambda store: store.delete_many(keys))
 
     def reset(self) -> Any:
         """Reset all limits, and return how many there were."""

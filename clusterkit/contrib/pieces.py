@@ -5,7 +5,6 @@ with the token of its write, so a reader never gets a mixture of two values. A v
 that: see `clusterkit.contrib.django.values`.
 """
 
-from collections.abc import Iterable
 from hashlib import sha256
 from typing import TypeAlias
 
@@ -66,13 +65,8 @@ async def get_pieces(store: Store, key: str, manifest: Manifest) -> bytes | None
     return b"".join(pieces) if len(pieces) == manifest[1] else None
 
 
-async def delete_keys(store: Store, keys: Iterable[str]) -> None:
-    """Delete keys, many at a time so that they share their commits."""
-    await store._delete_many(keys)  # noqa: SLF001 - it is not part of the public interface
-
-
 async def delete_all(store: Store) -> int:
     """Delete every key of a store, and return how many there were."""
     keys = [key async for key, _ in store.items()]
-    await delete_keys(store, keys)
+    await store.delete_many(keys)
     return len(keys)

@@ -7,7 +7,7 @@ reader. An entry has a deadline, and either a small message or the name and mani
 from contextlib import suppress
 from typing import Any, TypeAlias
 
-from clusterkit.contrib.pieces import PIECE, delete_keys, get_pieces, piece_keys, put_pieces
+from clusterkit.contrib.pieces import PIECE, get_pieces, piece_keys, put_pieces
 from clusterkit.errors import MessageTooLarge
 from clusterkit.runtime import entropy, wall_time
 from clusterkit.store.store import Store
@@ -44,7 +44,7 @@ async def push(store: Store, channel: str, data: bytes, capacity: int, expiry: f
         await store.update(f"channel/{channel}", append, ttl=expiry)
     except _Unchanged, MessageTooLarge:  # the list itself can be too long, with a capacity of tens of thousands
         if isinstance(body, list):
-            await delete_keys(store, piece_keys(*body))
+            await store.delete_many(piece_keys(*body))
         return False
     return True
 
@@ -66,7 +66,7 @@ async def pop(store: Store, channel: str) -> bytes | None:
             if isinstance(body, bytes):
                 return body
             if (data := await get_pieces(store, *body)) is not None:
-                await delete_keys(store, piece_keys(*body))
+                await store.delete_many(piece_keys(*body))
                 return data
     return None
 

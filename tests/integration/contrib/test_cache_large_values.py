@@ -70,7 +70,7 @@ async def test_a_killed_writer_leaves_one_whole_value_and_no_pieces(cache, monke
     assert (cache.get("page"), cache.add("page", 1)) == (survivor * SIZE, False)
 
     async def end_leases(store):
-        await pieces.delete_keys(store, [key async for key, _ in store.items(values._LEASE)])
+        await store.delete_many([key async for key, _ in store.items(values._LEASE)])
 
     cache._run(end_leases)
     cache._upkeep._collect_at = 0.0
