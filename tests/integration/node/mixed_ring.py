@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from itertools import count
 
 import clusterkit
-from clusterkit import ClusterError, Config, FailJob, GenServer, Node, call, current_job, job, message
+from clusterkit import ClusterError, Config, FailJob, GenServer, Node, call, connect, current_job, job, message
 from clusterkit.testing.child import report
 from tests.support.nodes import COOKIE
 
@@ -68,8 +68,24 @@ class Shopper(GenServer):
         return await asyncio.gather(*(handle.result() for handle in handles))
 
     @call
+    async def be_client(self, address: str) -> None:
+        await use_many_keys(address)
+
+    @call
     async def refuse(self) -> None:
         raise FailJob("declined")
+
+
+async def use_many_keys(address: str) -> None:
+    """Write and read more keys than one request of a client holds, among them some large values."""
+    values = {f"key {number}": [number, bytes(400_000 * (number % 200 == 0))] for number in range(700)}
+    async with connect(address, cookie=COOKIE, config=PATIENT) as client:
+        store = client.store("many")
+        assert list(await store.put_many(values)) == list(values)
+        assert await store.get_many([*values, "missing"]) == values
+        if hasattr(store, "delete_many"):
+            await store.delete_many(values)
+            assert await store.get_many(values) == {}
 
 
 async def serve(node: Node, seeds: list[str]) -> None:

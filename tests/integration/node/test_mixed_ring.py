@@ -59,6 +59,10 @@ async def test_each_feature_works_between_both_releases(storage, tmp_path):
             with pytest.raises(FailJob, match="declined"):
                 await shopper.refuse()
 
+        old, today = shoppers[:2]
+        await old.be_client(new.id.address)
+        await today.be_client(new.ring.member("old").node.address)
+
 
 class BusyRing:
     """Three processes that run `mixed_ring.Load`. Each keeps its port and its storage when it is restarted."""
