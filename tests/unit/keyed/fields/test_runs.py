@@ -90,8 +90,11 @@ def test_only_the_runs_that_have_changed_are_packed(monkeypatch):
     )
     room.lines[200].text = "changed"
     room.lines.append(Line("new"))
-    assert len(schema.pack(room, {}, last).parts["lines"].runs) == 8
+    last = schema.pack(room, {}, last)
     assert lengths == [128, 1_001 % 128]
+    room.lines[0].details = bytearray(b"has the fingerprint of bytes, so no run can be trusted")
+    schema.pack(room, {}, last)
+    assert sum(lengths[2:]) == 1_001
 
 
 def test_an_error_names_the_index_in_the_whole_list():
