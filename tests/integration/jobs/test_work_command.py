@@ -5,6 +5,7 @@ import shlex
 import signal
 import sys
 from contextlib import suppress
+from pathlib import Path
 from textwrap import dedent
 
 import pytest
@@ -258,3 +259,30 @@ async def test_an_attempt_that_is_cut_short_does_not_count(start, tmp_path):
         assert (await worker.code(), worker.count("interrupted gated")) == (0, 1)
         job = await handle.info()
         assert (job.state, job.attempts, job.error) == ("waiting", 0, None)
+
+
+FROZEN = """
+    import gc
+    import os
+    from clusterkit import job
+
+    class Journal:
+        def __del__(self, write=os.write):
+            write(1, b"the journal is closed\\n")
+
+    journal = Journal()
+    journal.itself = journal
+
+    @job
+    def look():
+        return any(one is journal for one in gc.get_objects())
+"""
+
+
+async def test_the_collector_skips_what_the_worker_has_loaded_but_finalizes_it_at_exit(start):
+    Path("frozen.py").write_text(dedent(FROZEN))
+    async with Node("shop", database="sqlite:///jobs.db") as node:
+        handle = await node.jobs.enqueue("look")
+        worker = await start(*WORK, "frozen", "--database", "sqlite:///jobs.db", "--burst")
+        assert (await worker.code(), await handle.result()) == (0, False), worker.lines
+    assert worker.count("the journal is closed") == 1
