@@ -77,6 +77,7 @@ BENCHMARKS = {
     "large-values": Benchmark("message_path large", OTHERS, 45),
     "actor-memory": Benchmark("message_path actors", OTHERS, 25),
     "operation-costs": Benchmark("operation_costs", OTHERS, 40),
+    "floors": Benchmark("floors", OTHERS, 200),
     "actor-state": Benchmark("actor_state", OTHERS, 20),
     "idempotent-calls": Benchmark("idempotent_calls", OTHERS, 90),
     "instructions": Benchmark("instructions", OTHERS, 70),
