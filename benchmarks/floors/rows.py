@@ -41,6 +41,7 @@ FEATURES = {
     "get": Feature("stored", INTERFACES, SOME),
     "put_many": Feature("stored", INTERFACES, FOR_MANY_KEYS),
     "get_many": Feature("stored", INTERFACES, FOR_MANY_KEYS),
+    "delete_many": Feature("stored", INTERFACES, ("small", "bytes64KiB")),
     "watch": Feature("stored", INTERFACES, FOR_MANY_KEYS),
     "job": Feature("stored", INTERFACES, SOME),
     "lock": Feature("stored", INTERFACES, ("small",)),

@@ -89,6 +89,13 @@ class Scene:
         await self.own_store.put_many(batch := batch_of(self.name))
         return self.operation(partial(self.store.get_many, list(batch)), returns(batch), items=len(batch))
 
+    async def delete_many(self) -> Operation:
+        """Delete a batch of keys."""
+        batch = batch_of(self.name)
+        delete, fill = partial(self.store.delete_many, list(batch)), partial(self.own_store.put_many, batch)
+        check = leaves({}, partial(self.own_store.get_many, batch))
+        return self.operation(delete, check, reset=fill, is_repeatable=False, items=len(batch))
+
     async def watch(self) -> Operation:
         """Open a watch, and read the events of the keys that exist."""
         await self.own_store.put_many(batch := batch_of(self.name))

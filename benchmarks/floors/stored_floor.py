@@ -133,6 +133,18 @@ class Scene:
         await self.write_all(batch := batch_of(self.name))
         return Operation(self.read_all, returns(batch), items=len(batch))
 
+    async def delete_many(self) -> Operation:
+        """Delete a batch of keys."""
+        batch = batch_of(self.name)
+
+        async def delete() -> None:
+            await self.travel(list(batch))
+            with self.database:
+                self.database.executemany("DELETE FROM t WHERE k = ?", [(key,) for key in batch])
+
+        fill = partial(self.write_all, batch)
+        return Operation(delete, leaves({}, self.read_all), reset=fill, is_repeatable=False, items=len(batch))
+
     shard_write, shard_read, watch = put, get, get_many
 
     async def job(self) -> Operation:
