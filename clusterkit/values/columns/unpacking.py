@@ -123,7 +123,8 @@ class Unpacking:
         if code == MESSAGE_EXT:
             kind = find_type(tag)
             if type(kind) is MessageType and not marks:
-                require(any(one is PLAIN or kind.cls in getattr(one, "kinds", ()) for one in codec.choices(None)))
+                choices = codec.choices(None)
+                require(PLAIN in choices or any(issubclass(kind.cls, getattr(one, "kinds", ())) for one in choices))
                 return self._messages(kind, content, opener, depth)
         elif type(opener) is Keeper:
             [reader] = [one for one in codec.choices(None) if one.matches_shallowly(Tagged(tag, None))]

@@ -90,6 +90,12 @@ class Note:
     mode: Literal["a", "b"] = "a"
 
 
+@message
+@dataclass
+class UrgentNote(Note):
+    pass
+
+
 @message(name="columns.Ping")
 @dataclass
 class Ping:
@@ -158,6 +164,7 @@ REGULAR = {
         list[Any],
         many(lambda n: {"note": Note(n, []), "at": datetime(2026, 1, 1, tzinfo=UTC)}),
     ),
+    "subclasses of a message": (list[Note], many(lambda n: (UrgentNote if n % 2 else Note)(n, []))),
     "clocks": (list[VectorClock], many(lambda n: VectorClock().increment(f"n{n}"))),
     "models": (list[Model], many(lambda n: Model(id=n))),
     "validators": (list[Shouting], many(lambda n: Shouting(id=n, name="a"))),
@@ -382,3 +389,76 @@ def test_a_long_list_has_the_limits_of_a_short_one(inside):
     for sent in msgpack.packb([inside] * COUNT), MARK + msgpack.packb({"lists": [[COUNT], [inside] * COUNT]}):
         with pytest.raises(PayloadError, match="not a str|nested deeper"):
             decode(sent)
+
+
+def read_both_ways(packed, codec):
+    """Return the result or the error of the plain path, after comparing it with that of the shortcut."""
+
+    def read():
+        try:
+            return shape(decode(packed, "value", codec))
+        except PayloadError as error:
+            return str(error)
+
+    with pytest.MonkeyPatch.context() as patches:
+        patches.setattr(payload, "Unpacking", None)
+        expected = read()
+    assert read() == expected
+    return expected
+
+
+def version(name, *fields, is_message=False, **namespace):
+    made = make_dataclass(name, fields, module=__name__, namespace=namespace)
+    return message(made) if is_message else made
+
+
+def test_a_union_of_two_sequences_gives_each_value_its_own_class():
+    annotation = list[list[Point | int] | tuple[Line, ...] | tuple[()]]
+    assert "tuple(Line" in read_both_ways(encode([(line(1),)] * COUNT, "value", result(annotation)), result(annotation))
+    annotation = list[tuple[int, ...] | list[int | str]]
+    assert "tuple" not in read_both_ways(encode([[1, "a"]] * COUNT), result(annotation))
+    annotation = list[list[Literal[1000]] | tuple[int, ...]]
+    assert "tuple" in read_both_ways(encode([[1001]] * COUNT), result(annotation))
+
+
+def test_a_hook_fills_in_a_field_that_a_nested_object_lacks():
+    def fill(self):
+        self.inner.count = 5
+
+    older, newer = (
+        version("Inner", ("id", int)),
+        version("Inner", ("id", int), ("count", int, field(default_factory=int))),
+    )
+    writer, reader = version("Outer", ("inner", older)), version("Outer", ("inner", newer), __post_init__=fill)
+    packed = encode(many(lambda n: writer(older(n))), "value", result(list[writer]))
+    assert "'count':5" in read_both_ways(packed, result(list[reader]))
+    assert "'count':0" in read_both_ways(encode(many(older), "value", result(list[older])), result(list[newer]))
+
+
+@pytest.mark.parametrize(
+    ("sent", "value", "read", "expected"),
+    [
+        (str, "red", Literal["a"] | Colour, "Colour.RED"),
+        (dict[int, int], {1: 2}, dict, "which no annotation names"),
+        (set[int], {1}, frozenset[int], "frozenset"),
+    ],
+)
+def test_the_fields_of_a_changed_message_follow_its_checks(sent, value, read, expected):
+    packed = encode([version("Changed", ("part", sent), is_message=True)(value)] * COUNT)
+    version("Changed", ("part", read), is_message=True)
+    assert expected in read_both_ways(packed, None)
+
+
+def test_a_set_does_not_pass_for_a_frozenset_of_a_union():
+    packed = encode([{1}] * COUNT, "value", result(list[set[int]]))
+    read_both_ways(packed, ValueType(list[frozenset[int]]))
+    tidy = version("Holder", ("part", frozenset[int]), __post_init__=lambda self: setattr(self, "part", "converted"))
+    plain = version("Holder", ("part", set[int]))
+    packed = encode([plain({1})] * COUNT, "value", result(list[plain]))
+    assert "converted" in read_both_ways(packed, result(list[tidy]))
+
+
+def test_a_datetime_in_utc_keeps_its_fold():
+    codec, value = result(list[Event]), [Event(datetime(2026, 1, 1, tzinfo=UTC, fold=1))] * COUNT
+    assert encode(value, "value", codec) == plain_bytes(value, codec)
+    assert decode(encode(value, "value", codec, in_columns=True), "value", codec)[0].at.fold == 1
