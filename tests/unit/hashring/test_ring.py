@@ -402,3 +402,9 @@ def test_an_argument_of_the_wrong_type_raises_a_config_error_that_is_also_a_type
     with pytest.raises(ConfigError) as raised:
         use(HashRing(["a"]))
     assert isinstance(raised.value, TypeError)
+
+
+def test_a_merge_or_an_intersection_of_similar_rings_gives_the_tokens_of_a_new_ring() -> None:
+    weights = dict.fromkeys("abcdefghi", 1)
+    assert list(HashRing(weights) | HashRing({"a": 2})) == list(HashRing(weights | {"a": 2}))
+    assert list(HashRing([*weights, "z"]) & HashRing(weights)) == list(HashRing(weights))

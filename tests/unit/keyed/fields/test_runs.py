@@ -102,3 +102,13 @@ def test_an_error_names_the_index_in_the_whole_list():
     room.lines[700].details = object()
     with pytest.raises(UnsupportedPayload, match=r"\[700\]"):
         schema.pack(room, {}, last)
+
+
+def test_a_list_is_packed_whole_if_a_run_has_no_fingerprint(monkeypatch):
+    room, last = long_room(schema := Schema(Room, Room))
+    room.lines.append(Line("new"))
+    expected, take = everything(schema.pack(room, {})), packing.Fingerprinter.take
+    monkeypatch.setattr(
+        packing.Fingerprinter, "take", lambda own, values: take(own, values) if values.keys() - {"lines"} else None
+    )
+    assert everything(schema.pack(room, {}, last)) == expected
