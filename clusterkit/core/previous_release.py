@@ -36,6 +36,9 @@ that reads stored data is not listed, because it stays.
     0.12 reads a `MemberPage` by position, so an empty list keeps the place of ``known``.
 ``partial marker``
     Without `PARTIAL` in a request for news, 0.12 sends the unlisted partitions from their beginning.
+``piece groups``
+    0.12 answers every piece of a large message, refuses a piece that crosses the end of a segment, and cannot read the
+    header of a long list as a segment.
 ``stream refusal``
     A reader of 0.12 takes a refusal without the prefix `REFUSAL` to mean that the node has no streams.
 ``unmarked handshake``

@@ -74,6 +74,9 @@ class PouringStream(Stream, Protocol):
         Errors from ``take`` propagate. Raises `OSError` if the connection is lost. Await this once, after `proven`.
         """
 
+    def expect_long(self, is_long: bool) -> None:
+        """Choose whether `pour` passes long chunks, which take fewer system calls but keep the loop busy for longer."""
+
     def pause(self) -> None:
         """Stop reading from the network during `pour`, until `resume`. Bytes already read may still be passed on."""
 

@@ -7,13 +7,13 @@ A receiver assembles one message per peer at a time, and reserves memory for a s
 (docs/contributing/wire.md, "Large messages").
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from io import BytesIO
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 from clusterkit.errors import ProtocolError
-from clusterkit.values.segments import Detached, Segments
+from clusterkit.values.segments import Detached, Segments, is_long_list_head
 from clusterkit.values.wide import Wide
 from clusterkit.wire.messages import Op, check, pack, pack_large
 
@@ -24,19 +24,20 @@ _MAY_BE_LARGE = (Op.CALL, Op.CAST, Op.INFO, Op.REPLY)
 class LargeMessage:
     """A message to be sent in pieces. ``fields`` are the elements of its array.
 
+    ``is_previous`` asks for the form that release 0.12 reads too: no piece crosses the end of a segment, and no segment
+    is the header of a long list.
+
     >>> message = LargeMessage((3, "log", Detached.of([b"abc", b"de"])))
-    >>> message.fields, message.sizes, [bytes(piece) for piece in message.pieces(2)]
-    ([3, 'log', b''], [[3, 2]], [b'ab', b'c', b'de'])
+    >>> message.fields, message.sizes(), [b"".join(piece) for piece in message.pieces(2)]
+    ([3, 'log', b''], [[3, 2]], [b'ab', b'cd', b'e'])
     """
 
     def __init__(self, fields: Sequence[Any]) -> None:
         payloads = [field for field in fields if isinstance(field, bytes)]
         self._payloads = [payload.segments if isinstance(payload, Detached) else [payload] for payload in payloads]
         self.fields = [b"" if isinstance(field, bytes) else field for field in fields]  # the elements of the envelope
-        sizes = [list(map(len, segments)) for segments in self._payloads]
-        self.sizes = [lengths if len(lengths) <= MAX_SEGMENTS else [sum(lengths)] for lengths in sizes]
-        """For each payload, the bytes of its segments."""
-        self.size = len(pack(self.fields)) + sum(sum(lengths) + _longer_head(sum(lengths)) for lengths in sizes)
+        lengths = [sum(map(len, segments)) for segments in self._payloads]
+        self.size = len(pack(self.fields)) + sum(length + _longer_head(length) for length in lengths)
         """The bytes of the message if it were packed whole."""
         self.unpacked = sum(payload.unpacked for payload in payloads if isinstance(payload, Detached))
         """The minimum size of the payloads that were far too large to pack; 0 for none. `size` includes it."""
@@ -44,16 +45,40 @@ class LargeMessage:
         self.refusal = next((first.refusal for first, *_ in self._payloads if type(first) is Wide), None)
         """If a payload is wide (`clusterkit.values.wide`): the error to raise if the receiver refuses such payloads."""
 
-    def pieces(self, size: int) -> Iterator[memoryview]:
-        """Yield the payloads in order, in pieces of at most ``size`` bytes."""
-        for segments in self._payloads:
-            for segment in segments:
-                for start in range(0, len(segment), size):
-                    yield memoryview(segment)[start : start + size]
+    def sizes(self, *, is_previous: bool = False) -> list[list[int]]:
+        """Return for each payload the bytes of its segments, as they are announced."""
+        return [[sum(map(len, run)) for run in _runs(segments, is_previous)] for segments in self._payloads]
+
+    def pieces(self, size: int, *, is_previous: bool = False) -> Iterator[list[memoryview]]:
+        """Return the payloads in order, in pieces of at most ``size`` bytes. A piece is a list of views."""
+        if is_previous:  # previous_release: piece groups
+            runs = (run for segments in self._payloads for run in _runs(segments, is_previous))
+            return (piece for run in runs for piece in _pieces(run, size))
+        return _pieces(chain(*self._payloads), size)
 
     def envelope(self) -> bytes:
         """Pack the LARGE that follows the last piece."""
         return pack_large(self.fields)
+
+
+def _runs(segments: Sequence[bytes], is_previous: bool) -> list[Sequence[bytes]]:
+    """Return the segments that the receiver gets, each as the segments of ours that it consists of."""
+    if len(segments) > MAX_SEGMENTS or (is_previous and any(map(is_long_list_head, segments))):
+        return [segments]
+    return [[segment] for segment in segments]
+
+
+def _pieces(segments: Iterable[bytes], size: int) -> Iterator[list[memoryview]]:
+    piece: list[memoryview] = []
+    room = size
+    for segment in segments:
+        rest = memoryview(segment)
+        while len(rest) > room:
+            yield [*piece, rest[:room]]
+            piece, room, rest = [], size, rest[room:]
+        piece.append(rest)
+        room -= len(rest)
+    yield piece
 
 
 def _longer_head(size: int) -> int:
@@ -89,20 +114,23 @@ class Assembly:
         return len(self._segments) == len(self._sizes)
 
     def add(self, piece: bytes) -> bool:
-        """Append the next piece. Return False if it reaches beyond its segment, or if all segments are complete."""
-        if self.is_complete:
-            return False
-        missing = self._sizes[len(self._segments)] - self._growing.tell()  # bytes of the current segment
-        if len(piece) > missing:
-            return False
+        """Append the next piece. Return False if it has more bytes than are missing."""
+        rest = memoryview(piece)
+        while rest and not self.is_complete:
+            filled = self._growing.tell()
+            missing = self._sizes[len(self._segments)] - filled  # bytes of the current segment
+            part, rest = rest[:missing], rest[missing:]
+            if not filled and len(part) == missing:
+                self._segments.append(bytes(part))
+                continue
 
-        if not self._growing.tell():
-            self._growing = self._reserve(missing)
-        self._growing.write(piece)
-        if len(piece) == missing:
-            self._segments.append(self._growing.getvalue())
-            self._growing = BytesIO()
-        return True
+            if not filled:
+                self._growing = self._reserve(missing)
+            self._growing.write(part)
+            if len(part) == missing:
+                self._segments.append(self._growing.getvalue())
+                self._growing = BytesIO()
+        return not rest
 
     def fill(self, envelope: list[Any]) -> list[Any]:
         """Return the whole message; raises `ProtocolError` if the payloads do not fit the envelope."""

@@ -6,12 +6,13 @@ from typing import Any
 import pytest
 
 from clusterkit.config import Config
-from clusterkit.errors import MailboxFull, MessageTooLarge, NodeDown, ProtocolError
+from clusterkit.errors import LinkFull, MailboxFull, MessageTooLarge, NodeDown, ProtocolError
 from clusterkit.kernel import inbound
-from clusterkit.kernel.large.receiver import PIECES
+from clusterkit.kernel.large.receiver import PIECES, UNNUMBERED
 from clusterkit.kernel.mailbox import Mailbox, Overflow
 from clusterkit.values.payload import encode
 from clusterkit.values.signatures import UNTYPED
+from clusterkit.wire.channel import Health
 from tests.unit.kernel.pairs import SOON, Pair, linked, open_inbox
 
 pytestmark = pytest.mark.simulation(seed=5)
@@ -82,6 +83,46 @@ async def test_a_sender_learns_that_its_pieces_were_dropped() -> None:
         pair.b.inbound.large.unreachable(pair.back)
         with pytest.raises(NodeDown, match="dropped the pieces"):
             await sending
+
+
+async def test_a_sender_learns_of_a_refused_piece_that_has_no_reply() -> None:
+    async with linked() as pair:
+        large = pair.b.inbound.large
+        large.asked(pair.back, 7, "begin", encode([None, 2, [[2]]]), is_wide=False)
+        large.asked(pair.back, UNNUMBERED, "piece", b"abc", is_wide=False)
+        assert len(large) == 0  # so the next piece that has a reply is refused
+        await asyncio.sleep(SOON)
+        assert pair.a.counters["late_replies"] == 1  # to the announcement
+
+
+@pytest.mark.parametrize(("release", "replies"), [("0.13", 4), ("0.12.0", 12)])
+async def test_only_the_previous_release_replies_to_each_piece(release: str, replies: int) -> None:
+    async with linked() as pair:
+        inbox, _ = open_inbox(pair.b, "srv")
+        await asyncio.sleep(SOON)
+        pair.a.links.learn_release(pair.b.id, release)
+        before = pair.link.session.received
+        await pair.cast("srv", LARGE)
+        assert pair.link.session.received - before == replies
+        await asyncio.sleep(SOON)
+        assert (len(inbox), pair.a.counters["late_replies"]) == (1, 0)
+
+
+async def test_a_peer_with_a_small_outbox_gets_its_acknowledgements_without_delay() -> None:
+    async with linked(of_a=Config(message_limit=1 << 16, outbox_size=1 << 16)) as pair:
+        open_inbox(pair.b, "srv")
+        await pair.cast("srv", 40_000)
+        await asyncio.sleep(Health().ack_delay / 2)
+        assert pair.link.session.size == 0
+
+
+async def test_a_sender_that_gives_up_withdraws_all_its_pieces() -> None:
+    async with linked() as pair:
+        pair.world.cut("a", "b")
+        await pair.cast("srv", 900_000)  # the connection stalls, so no piece is written
+        with pytest.raises(LinkFull):
+            await pair.cast("srv", LARGE, timeout=SOON)
+        assert pair.link.session.size < 901_000
 
 
 async def test_an_envelope_without_pieces_reaches_no_actor() -> None:

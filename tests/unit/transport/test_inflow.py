@@ -112,6 +112,15 @@ async def test_cancelled_pour_consumes_no_more_bytes() -> None:
         assert seen == b"x"
 
 
+@pytest.mark.parametrize(("is_long", "size"), [(False, 124 << 10), (True, 544 << 10)])
+async def test_long_reads_are_made_only_on_request(is_long: bool, size: int) -> None:
+    async with connected() as (_, far):
+        await far.proven()
+        far.expect_long(True)
+        far.expect_long(is_long)
+        assert len(far._inflow.get_buffer(-1)) == size
+
+
 async def test_unread_authenticated_stream_blocks_its_writer() -> None:
     async with connected() as (near, far):
         await far.proven()

@@ -30,8 +30,8 @@ def test_a_wide_value_is_decoded_only_as_a_wide_payload():
 
 def test_a_wide_value_arrives_in_pieces_however_short_it_is():
     sent = LargeMessage((3, "log", encode([ROW], limit=1 << 20)))
-    assembly = Assembly(sent.sizes, is_wide=True)
-    assert all(assembly.add(bytes(piece)) for piece in sent.pieces(9_999))
+    assembly = Assembly(sent.sizes(), is_wide=True)
+    assert all(assembly.add(b"".join(piece)) for piece in sent.pieces(9_999))
     assert decode(assembly.fill(sent.fields)[-1]) == [ROW]
     assert isinstance(sent.refusal, UnsupportedPayload)
 

@@ -84,6 +84,13 @@ def test_take_exceeds_the_soft_limit_by_at_most_one_message() -> None:
     assert not one.has_queued
 
 
+def test_a_long_message_does_not_pass_a_short_one_that_the_record_has_no_room_for() -> None:
+    one = session()
+    put(one, bytes(1 << 16), b"short", lane=Lane.REPLY)
+    put(one, bytes(40_000))
+    assert [*map(len, one.take(1 << 16, WIDE))] == [1 << 16]
+
+
 def test_take_never_exceeds_the_hard_limit() -> None:
     one = session()
     put(one, b"aaaa", b"bbbb", lane=Lane.REPLY)
