@@ -26,7 +26,7 @@ class Log(GenServer):
         self.casts.append(number)
 
     @call
-    async def ask(self, number: int) -> None:
+    async def ask(self, number: int, _padding: bytes = b"") -> None:
         self.calls.append(number)
 
 
@@ -147,3 +147,23 @@ def test_the_law_fails_if_nothing_gets_done(plants):
     idle.no_cast_is_accepted(plants)
     idle.no_call_is_handled(plants)
     plants.find("in calm times", violations, [0])
+
+
+@pytest.mark.simulation(seed=1)
+async def test_a_parcel_carries_the_pieces_of_a_large_message():
+    async with SimCluster(2) as sim:
+        log, proxy, sender, receiver = await set_up(sim)
+        sim.partition("a", "b")
+        large = asyncio.create_task(sim["a"].ref(Log, "log", on="b").call(Log.ask, 2, bytes(2 << 20)))
+        await asyncio.sleep(0.01)
+        await proxy.note(1)
+        bodies = []
+        for number in range(4):
+            bodies += (parcel := sender.next()).bodies
+            sender.answered(parcel, receiver.receive(parcel))
+            await proxy.note(2 + number)
+        assert max(map(len, bodies)) > 100_000
+        assert {*map(type, bodies)} == {bytes}
+        sim.heal()
+        await large
+        assert (log.calls, log.casts) == ([2], [1, 2, 3, 4, 5])

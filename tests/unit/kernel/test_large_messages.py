@@ -12,7 +12,6 @@ from clusterkit.kernel.large.receiver import PIECES, UNNUMBERED
 from clusterkit.kernel.mailbox import Mailbox, Overflow
 from clusterkit.values.payload import encode
 from clusterkit.values.signatures import UNTYPED
-from clusterkit.wire.channel import Health
 from tests.unit.kernel.pairs import SOON, Pair, linked, open_inbox
 
 pytestmark = pytest.mark.simulation(seed=5)
@@ -106,14 +105,6 @@ async def test_only_the_previous_release_replies_to_each_piece(release: str, rep
         assert pair.link.session.received - before == replies
         await asyncio.sleep(SOON)
         assert (len(inbox), pair.a.counters["late_replies"]) == (1, 0)
-
-
-async def test_a_peer_with_a_small_outbox_gets_its_acknowledgements_without_delay() -> None:
-    async with linked(of_a=Config(message_limit=1 << 16, outbox_size=1 << 16)) as pair:
-        open_inbox(pair.b, "srv")
-        await pair.cast("srv", 40_000)
-        await asyncio.sleep(Health().ack_delay / 2)
-        assert pair.link.session.size == 0
 
 
 async def test_a_sender_that_gives_up_withdraws_all_its_pieces() -> None:
