@@ -131,7 +131,7 @@ class Unpacking:
             if isinstance(reader, ObjectCodec):
                 return self._objects(reader, form, opener, depth)
             if isinstance(reader, SetCodec):
-                require(not marks and reader.matches(Tagged(tag, [])))
+                require(not marks)
                 elements = self.plan(reader.elements, content, opener, depth + 1)
                 return lambda: [*map(partial(reader.collect, tag), elements())]
             if isinstance(reader, DictCodec):

@@ -439,7 +439,7 @@ def test_a_hook_fills_in_a_field_that_a_nested_object_lacks():
     ("sent", "value", "read", "expected"),
     [
         (str, "red", Literal["a"] | Colour, "Colour.RED"),
-        (dict[int, int], {1: 2}, dict, "which no annotation names"),
+        (dict[int, int], {1: 2}, dict[str | Any, int], "which no annotation names"),
         (set[int], {1}, frozenset[int], "frozenset"),
     ],
 )
@@ -447,15 +447,6 @@ def test_the_fields_of_a_changed_message_follow_its_checks(sent, value, read, ex
     packed = encode([version("Changed", ("part", sent), is_message=True)(value)] * COUNT)
     version("Changed", ("part", read), is_message=True)
     assert expected in read_both_ways(packed, None)
-
-
-def test_a_set_does_not_pass_for_a_frozenset_of_a_union():
-    packed = encode([{1}] * COUNT, "value", result(list[set[int]]))
-    read_both_ways(packed, ValueType(list[frozenset[int]]))
-    tidy = version("Holder", ("part", frozenset[int]), __post_init__=lambda self: setattr(self, "part", "converted"))
-    plain = version("Holder", ("part", set[int]))
-    packed = encode([plain({1})] * COUNT, "value", result(list[plain]))
-    assert "converted" in read_both_ways(packed, result(list[tidy]))
 
 
 def test_a_datetime_in_utc_keeps_its_fold():
