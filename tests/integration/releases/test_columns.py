@@ -60,7 +60,7 @@ async def test_queued_casts_reach_a_member_that_is_rolled_back(previous, new):
     link = new.kernel.links.get("old")
     while link.open:
         await asyncio.sleep(0.01)
-    assert link.reads_columns  # so the cast is queued in columns
+    assert link.is_current  # so the cast is queued in columns
     await desk.keep(orders())
 
     old = await previous.start("old", f"{PROGRAM}:member", [f"old@{address}", new.id.address])

@@ -77,7 +77,7 @@ async def test_messages_that_are_queued_or_wait_for_room_reach_an_older_successo
         await desk.keep(LINES)
         calls = asyncio.gather(*(desk.echo(LINES) for _ in range(20)), return_exceptions=True)
         await asyncio.sleep(0.01)
-        assert sim["a"].kernel.links.get("b").reads_columns
+        assert sim["a"].kernel.links.get("b").is_current
 
         monkeypatch.setattr(links, "RELEASE", "")
         b = await sim.start("b")
