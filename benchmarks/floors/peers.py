@@ -9,7 +9,7 @@ from typing import Any
 from benchmarks import servers
 from benchmarks.floors.timing import hide_from_collector
 from benchmarks.floors.values import VALUES, Inbox, type_of, value_of
-from clusterkit import GenServer, Node, Subscription, call, cast
+from clusterkit import GenServer, Mailbox, Node, Subscription, call, cast
 
 PEERS = 3
 RING = "floors"
@@ -22,6 +22,8 @@ def echo_class(name: str) -> Any:
     hint: Any = VALUES[name].hint
 
     class Echo(GenServer):
+        mailbox = Mailbox(overflow="block")  # casts wait, as they do for the floor's socket
+
         def __init__(self) -> None:
             self._inbox = Inbox()
 

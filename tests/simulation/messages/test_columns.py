@@ -65,23 +65,45 @@ async def test_arguments_and_results_travel_in_columns_through_members_and_clien
                 assert len(in_columns) == 2
 
 
-async def test_messages_that_are_queued_or_wait_for_room_reach_an_older_successor_as_rows(in_columns, monkeypatch):
+async def test_a_multicall_packs_once_for_each_kind_of_peer(in_columns, monkeypatch):
+    async with SimCluster(4) as sim:
+        monkeypatch.setattr(links, "RELEASE", "")
+        await sim.start("old")
+        await sim.settle()
+        for node in sim.running:
+            await sim.run(node.id.name, node.start(Desk(), name="desk"))
+        packings, packing = [], payload.Packing
+        monkeypatch.setattr(payload, "Packing", lambda *args, **named: packings.append(args) or packing(*args, **named))
+
+        replies = await sim["a"].abcast(["b", "old", "c", "d"], "desk", Desk.keep, lines=LINES)
+        assert not replies.failed
+        counts = await sim["a"].multicall(["b", "old", "c", "d"], "desk", Desk.count)
+        assert [*counts.ok.values()] == [1] * 4
+        assert (len(packings), len(in_columns)) == (2, 3)
+
+
+@pytest.mark.parametrize("is_waiting", [False, True])
+async def test_a_cast_that_is_queued_or_waits_for_room_reaches_an_older_successor_as_rows(
+    is_waiting, in_columns, monkeypatch
+):
     async with SimCluster(2, config=Config(outbox_messages=8, call_timeout=60)) as sim:
         await sim.run("b", sim["b"].start(Desk(), name="desk"))
         desk = sim["a"].ref(Desk, "desk", on="b").proxy
         assert await desk.echo(LINES) == LINES
-        assert len(in_columns) == 2
+        await asyncio.sleep(0.1)
 
-        sim.crash("b", reset=True)
+        # Without a reset, the first casts are written to the dead process, and fill the outbox.
+        sim.crash("b", reset=not is_waiting)
         await asyncio.sleep(0.01)
-        await desk.keep(LINES)
-        calls = asyncio.gather(*(desk.echo(LINES) for _ in range(20)), return_exceptions=True)
+        for _ in range(8 if is_waiting else 0):
+            await desk.keep([])
+        sending = asyncio.create_task(desk.keep(LINES))
         await asyncio.sleep(0.01)
-        assert sim["a"].kernel.links.get("b").is_current
+        assert (sending.done(), sim["a"].kernel.links.get("b").is_current) == (not is_waiting, True)
 
+        in_columns.clear()
         monkeypatch.setattr(links, "RELEASE", "")
         b = await sim.start("b")
         await sim.run("b", b.start(Desk(), name="desk"))
-        assert (await calls)[-1] == LINES  # the first ones arrive before the actor has started
-        assert await desk.count() == 1
-        assert len(in_columns) == 2
+        await sending
+        assert (await desk.count(), in_columns) == (1, [])
