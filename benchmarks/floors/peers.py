@@ -49,7 +49,7 @@ def echo_class(name: str) -> Any:
             async for value in subscription.values():
                 self._inbox.take(value)
 
-        @call(timeout=TIMEOUT, concurrent=True)
+        @call(timeout=TIMEOUT)
         async def wait(self, count: int) -> None:
             await self._inbox.wait(count)
 
