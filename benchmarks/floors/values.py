@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from pydantic import BaseModel
 
+from benchmarks.floors.shapes import SHAPES
 from clusterkit import message
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -91,6 +92,7 @@ VALUES = {
     "dataclasses10k": Value(list[Line], lambda: [Line("ada", f"text {n}") for n in range(10_000)]),
     "models1k": Value(list[ProductModel], lambda: [ProductModel(**fields(n)) for n in range(1_000)]),
     "messages1k": Value(list[ProductMessage], lambda: [ProductMessage(**fields(n)) for n in range(1_000)]),
+    **{name: Value(*shape) for name, shape in SHAPES.items()},
     "bytes64KiB": Value(bytes, lambda: noise(64 * KIB), batch=64),
     "list512x1KiB": Value(list[bytes], lambda: [noise(KIB, n) for n in range(512)], is_plain=True),
     "bytes512KiB": Value(bytes, lambda: noise(512 * KIB)),
