@@ -32,5 +32,5 @@ def test_an_unknown_time_zone_keeps_the_error_of_the_lookup() -> None:
 
 def test_an_invalid_payload_keeps_the_error_of_the_parser() -> None:
     with pytest.raises(PayloadError) as caught:
-        decode(b"\xc1")
+        decode(b"\x91\xc1")
     assert isinstance(caught.value.__cause__, FormatError)

@@ -117,6 +117,7 @@ class Packing:
         record, kept = writer.record, KEEPING.get()
         if record.exclusions or (kept is not None and kept.objects):
             return None
+        unsets: list[list[str] | None]
         if isinstance(record, DataclassRecord):
             form, unsets = _attributes(record.names, values), [None] * len(values)
         else:

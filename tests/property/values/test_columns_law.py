@@ -6,6 +6,7 @@ writer's and the reader's annotations.
 
 from contextlib import contextmanager
 from dataclasses import make_dataclass
+from functools import partial
 from typing import NamedTuple
 from unittest.mock import patch
 
@@ -17,7 +18,8 @@ from pydantic import BaseModel
 from clusterkit import UnsupportedPayload, message
 from clusterkit.values import payload
 from clusterkit.values.annotations import codec_of
-from clusterkit.values.columns.forms import as_rows, is_in_columns
+from clusterkit.values.columns import packing, unpacking
+from clusterkit.values.columns.forms import IrregularError, as_rows, is_in_columns
 from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.values.signatures import UNTYPED, LazyCodec
 from clusterkit.values.typed import ValueType
@@ -125,6 +127,18 @@ def read_violations(plain, payloads, codecs):
                 yield f"the reader {reader} gets another result: {got!r:.300}, and not {expected!r:.300}"
 
 
+@contextmanager
+def results_of(name):
+    function, results = getattr(payload, name), []
+
+    def noted(*args):
+        results.append(result := function(*args))
+        return result
+
+    with patch.object(payload, name, noted):
+        yield results
+
+
 def search(seed, count):
     found = []
 
@@ -134,11 +148,38 @@ def search(seed, count):
     def check(example):
         found.extend(f"{violation}\n{example!r}" for violation in ([] if found else violations(example)))
 
-    check()
-    return found
+    with results_of("_pack_by_columns") as packed, results_of("_read_columns") as read:
+        check()
+    return found + ["the shortcut is hardly ever taken"] * (min(len(packed), len(read)) < count)
 
 
 @pytest.mark.law
 @pytest.mark.parametrize("seed", [0, *map(long, range(1, 21))])
 def test_the_shortcut_agrees_with_the_plain_path(seed):
     assert not (found := search(seed, 100)), found[0]
+
+
+def give_up(*_, **__):
+    raise IrregularError
+
+
+@pytest.mark.parametrize("place", [(packing.Packing, "column"), (unpacking.Unpacking, "plan")])
+def test_the_law_fails_if_nothing_gets_done(place, plants):
+    plants.setattr(*place, give_up)
+    plants.find("hardly ever taken", partial(search, count=10), [0])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("place", "plant", "rule"),
+    [
+        ((packing, "_has_zone"), lambda _: False, "packs other bytes"),
+        ((packing, "fits"), lambda *_: True, "does not refuse alike"),
+        ((unpacking, "_leaves"), lambda _, values, __: lambda: values, "gets another result"),
+        ((unpacking, "_in_zones"), lambda *_: {}, "gets another result"),
+        ((unpacking, "load_object"), lambda _, build, values, *__: build(values), "gets another result"),
+    ],
+)
+def test_the_law_finds_a_planted_bug(place, plant, rule, plants):
+    plants.setattr(*place, plant)
+    plants.find(rule, partial(search, count=100), range(8))

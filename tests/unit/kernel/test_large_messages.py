@@ -94,12 +94,12 @@ async def test_a_sender_learns_of_a_refused_piece_that_has_no_reply() -> None:
         assert pair.a.counters["late_replies"] == 1  # to the announcement
 
 
-@pytest.mark.parametrize(("release", "replies"), [("0.13", 4), ("0.12.0", 12)])
-async def test_only_the_previous_release_replies_to_each_piece(release: str, replies: int) -> None:
+@pytest.mark.parametrize(("is_current", "replies"), [(True, 4), (False, 12)])
+async def test_only_the_previous_release_replies_to_each_piece(is_current: bool, replies: int) -> None:
     async with linked() as pair:
         inbox, _ = open_inbox(pair.b, "srv")
         await asyncio.sleep(SOON)
-        pair.a.links.learn_release(pair.b.id, release)
+        pair.link.is_current &= is_current
         before = pair.link.session.received
         await pair.cast("srv", LARGE)
         assert pair.link.session.received - before == replies
