@@ -20,6 +20,7 @@ from clusterkit.values import payload
 from clusterkit.values.annotations import codec_of
 from clusterkit.values.columns import packing, unpacking
 from clusterkit.values.columns.forms import IrregularError, as_rows, is_in_columns
+from clusterkit.values.message_types import MessageType
 from clusterkit.values.payload import PayloadError, decode, encode
 from clusterkit.values.signatures import UNTYPED, LazyCodec
 from clusterkit.values.typed import ValueType
@@ -174,7 +175,7 @@ def test_the_law_fails_if_nothing_gets_done(place, plants):
     ("place", "plant", "rule"),
     [
         ((packing, "_has_zone"), lambda _: False, "packs other bytes"),
-        ((packing, "fits"), lambda *_: True, "does not refuse alike"),
+        ((MessageType, "check_all"), lambda _, __, values: values, "does not refuse alike"),
         ((unpacking, "_leaves"), lambda _, values, __: lambda: values, "gets another result"),
         ((unpacking, "_in_zones"), lambda *_: {}, "gets another result"),
         ((unpacking, "load_object"), lambda _, build, values, *__: build(values), "gets another result"),

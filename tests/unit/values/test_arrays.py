@@ -112,3 +112,10 @@ def test_a_command_gets_lists():
 
     with asyncio.Runner() as runner:
         assert repr(run_work(runner, read())) == "[0, 1]"
+
+
+@pytest.mark.parametrize("dtype", ["float64", ">i4", "datetime64[s]", "U3"])
+def test_a_long_array_arrives_in_any_layout(dtype):
+    array = np.arange(1_200_000).astype(dtype).reshape(-1, 4)
+    for value in array, array.T:
+        assert np.array_equal(decode(encode(value)), value)

@@ -18,11 +18,21 @@ from clusterkit import MessageTooLarge, UnsupportedPayload, VectorClock, message
 from clusterkit.values import payload
 from clusterkit.values.annotations import codec_of
 from clusterkit.values.columns.forms import MARK, as_rows, is_in_columns
-from clusterkit.values.payload import MAX_WIDTH, Packed, PayloadError, decode, encode, encode_stored, encode_wide
+from clusterkit.values.payload import (
+    MAX_WIDTH,
+    Packed,
+    PayloadError,
+    Shared,
+    decode,
+    encode,
+    encode_stored,
+    encode_wide,
+)
 from clusterkit.values.segments import Detached
 from clusterkit.values.signatures import UNTYPED, LazyCodec, function_signature
 from clusterkit.values.typed import ValueType
 from clusterkit.values.wide import Wide
+from clusterkit.wire.messages import pack_call, without_columns
 from tests.integration.values.matrix.forms import shape
 
 COUNT = 200
@@ -258,6 +268,25 @@ def test_only_a_reader_that_takes_columns_gets_them():
     assert encode(Packed(columns), in_columns=True) == columns
 
 
+def test_shared_arguments_are_packed_once_for_each_kind_of_reader():
+    codec, shared = result(list[Line]), Shared(many(line))
+    columns, rows = (encode(shared, "value", codec, in_columns=flag) for flag in (True, False))
+    shared.value.clear()
+    assert encode(shared, "value", codec, in_columns=True) is columns
+    assert encode(shared, "value", codec) is rows
+    assert as_rows(columns) == rows != columns
+
+
+def test_a_queued_message_can_lose_its_columns():
+    codec = result(list[Line])
+    columns, rows = (encode(many(line), "value", codec, in_columns=flag) for flag in (True, False))
+    assert without_columns(pack_call(1, "desk", "keep", 5, columns, columns)) == pack_call(
+        1, "desk", "keep", 5, rows, rows
+    )
+    for args in encode([1]), encode([MARK]):
+        assert without_columns(body := pack_call(1, "desk", "keep", 5, args, None)) is body
+
+
 def test_the_limits_count_the_size_as_rows():
     codec, value = result(list[Line]), many(line)
     size = len(plain_bytes(value, codec))
@@ -453,3 +482,15 @@ def test_a_datetime_in_utc_keeps_its_fold():
     codec, value = result(list[Event]), [Event(datetime(2026, 1, 1, tzinfo=UTC, fold=1))] * COUNT
     assert encode(value, "value", codec) == plain_bytes(value, codec)
     assert decode(encode(value, "value", codec, in_columns=True), "value", codec)[0].at.fold == 1
+
+
+@pytest.mark.parametrize("annotation", [Any, list[tuple[Any, ...]]])
+def test_a_long_list_may_be_exactly_as_deep_as_a_short_one(annotation):
+    def nested(levels):
+        return [msgpack.unpackb(b"\x91" * (levels - 1) + b"\x01")] * COUNT
+
+    assert len(decode(encode(nested(64), "value", result(annotation)), "value", result(annotation))) == COUNT
+    with pytest.raises(UnsupportedPayload, match="nested deeper"):
+        encode(nested(65), "value", result(annotation))
+    with pytest.raises(PayloadError, match="nested deeper"):
+        decode(msgpack.packb(nested(65)), "value", result(annotation))
