@@ -17,6 +17,7 @@ from clusterkit.values.segments import NARROW
 from clusterkit.values.wide import Wide
 
 MARK = b"\xc1"  # msgpack never uses this byte
+_SMALLEST_GROUP = 32  # values on average; the plain path is faster for many smaller groups
 _HEAD = 6  # the most bytes that msgpack writes before the content of a container or an extension
 
 LISTS = "lists"  # layout: the length of each list; part: all their elements
@@ -94,6 +95,7 @@ class Form(NamedTuple):
     def groups(cls, values: list[Any], keys: Sequence[Hashable]) -> Self:
         """Put the values into one group for each distinct key."""
         numbers = {key: number for number, key in enumerate(dict.fromkeys(keys))}
+        require(len(numbers) <= max(NARROW, len(values) // _SMALLEST_GROUP))
         layout = [*map(numbers.__getitem__, keys)]
         groups: list[list[Any]] = [[] for _ in numbers]
         deque(map(list.append, map(groups.__getitem__, layout), values, strict=True), maxlen=0)

@@ -13,7 +13,7 @@ from typing import Any
 from clusterkit.values.codecs.base import PLAIN, SCALARS, Codec, Tagged
 from clusterkit.values.codecs.containers import DictCodec, SetCodec, TypedDictCodec
 from clusterkit.values.codecs.objects import ObjectCodec
-from clusterkit.values.codecs.singles import PlainCodec
+from clusterkit.values.codecs.singles import ArrayCodec, PlainCodec
 from clusterkit.values.codecs.zones import mark_zones
 from clusterkit.values.columns.forms import FIELDS, GROUPS, TAGS, Budget, Column, Form, dicts_of, require
 from clusterkit.values.columns.unpacking import ANY_DICT, ANY_LIST, SEQUENCE_CODECS, fits
@@ -23,13 +23,13 @@ from clusterkit.values.records import KEEPING, DataclassRecord
 from clusterkit.values.segments import MESSAGE_EXT, TYPED_EXT
 
 _LONG = 4_096  # bytes on average, from which the copies of strings and arrays cost more than their containers
+_MUCH = 1 << 20  # bytes of such values in a column, from which the plain path is faster
 
 
 class Packing:
-    """Takes one value apart, and gives up beyond ``maximum`` bytes. ``limit`` is the size of one message."""
+    """Takes one value apart, and gives up beyond ``maximum`` bytes."""
 
-    def __init__(self, limit: int, maximum: int, *, may_be_wide: bool) -> None:
-        self._limit = limit
+    def __init__(self, maximum: int, *, may_be_wide: bool) -> None:
         self._room = maximum  # what the `least_size` so far has left of it
         self._budget = Budget()
         self._may_be_wide = may_be_wide
@@ -41,7 +41,7 @@ class Packing:
         kinds = set(map(type, values))
         if kinds <= SCALARS:
             if str in kinds or bytes in kinds:
-                self._count(sum(map(length_hint, values)), len(values) if bytes in kinds else None)
+                self._count(sum(map(length_hint, values)), len(values))
             return values
         self._budget.enter(depth)
         if len(kinds) > 1:
@@ -68,9 +68,9 @@ class Packing:
         return values if all(map(is_, parts, form.parts, strict=True)) else form._replace(parts=parts)
 
     def _count(self, size: int, strings: int | None = None) -> None:
-        """Add to the size. Long ``strings`` of bytes are for the plain path, which sends them without a copy."""
+        """Add to the size. Long ``strings`` are left to the plain path, which copies them less often."""
         self._room -= size
-        require(self._room >= 0 and (strings is None or size <= max(self._limit, strings * _LONG)))
+        require(self._room >= 0 and (strings is None or size <= max(_MUCH, strings * _LONG)))
 
     def _count_elements(self, containers: list[Any]) -> None:
         """Count elements before they are copied into a column, because one container may occur in many places."""
@@ -164,6 +164,9 @@ class Packing:
         size = sum(least_size(batch, known) for batch in batched(values, MAX_WIDTH, strict=False))
         self._count(size, len(values))
         self._budget.spend(size)
+
+        # The ``pack`` of a registered class may read a file, so it must not run here and again on the plain path.
+        require(OPAQUE not in known or codec is PLAIN or type(codec) is ArrayCodec)
         packed = [*map(codec.pack, values)]
 
         # Decimals, UUIDs and the like need their tag only once.

@@ -26,7 +26,7 @@ from clusterkit.values.codecs.containers import (
 from clusterkit.values.codecs.loader import load_object
 from clusterkit.values.codecs.objects import ObjectCodec
 from clusterkit.values.codecs.singles import TimeCodec, ValueCodec
-from clusterkit.values.codecs.zones import ZONE_MARK, with_zones
+from clusterkit.values.codecs.zones import EPOCH, ZONE_MARK, with_zones
 from clusterkit.values.columns.forms import (
     DICTS,
     FIELDS,
@@ -58,7 +58,8 @@ SEQUENCE_CODECS = (
     NamedTupleCodec,
     ArgumentsCodec,
 )  # not their subclasses, which have more rules
-_LEAVES = SCALARS | {datetime}
+_ANY_FIELDS = TypedDictCodec({})
+_LEAVES = {datetime: EPOCH} | {kind: kind() for kind in SCALARS}  # each type with one of its values
 
 
 def holds_many(value: Any, few_scalars: int) -> bool:
@@ -94,7 +95,7 @@ class Unpacking:
         """
         if isinstance(column, Form):
             form = column
-        elif (kinds := set(map(type, column))) <= _LEAVES:
+        elif (kinds := set(map(type, column))) <= _LEAVES.keys():
             return _leaves(codec, column, kinds)
         elif codec is PLAIN and plain_levels(column, depth, is_received=True) >= 0:
             return lambda: column
@@ -141,11 +142,14 @@ class Unpacking:
             if type(reader) in (ValueCodec, TimeCodec) and not marks and SCALARS.issuperset(map(type, content)):
                 return lambda: [*map(reader.unpack, map(partial(Tagged, tag), content))]
 
-        # Decimals, arrays, references and the like are opened and converted one by one.
-        require(not any(isinstance(part, Form) for part in form.parts))
+        # Arrays, references and the like, and objects for a reader without their class, are opened one by one.
+        builds = [
+            self.plan(PLAIN, part, opener, depth + 1) if isinstance(part, Form) else part.copy for part in form.parts
+        ]
 
         def build() -> list[Any]:
-            contents = [Extension.of([tag, *rest], code) for rest in zip(*form.parts, strict=True)]
+            rows = zip(*(build_part() for build_part in builds), strict=True)
+            contents = [Extension.of([tag, *rest], code) for rest in rows]
             trees = open_value(contents, MAX_DEPTH - depth + 2, opener)
             require(any(not one.parts and all(map(one.matches, trees)) for one in codec.choices(None)))
             return [*map(codec.unpack, trees)]
@@ -187,12 +191,12 @@ class Unpacking:
 
 
 def _leaves(codec: Codec, values: list[Any], kinds: set[type]) -> Build:
+    """Check scalars by their types, and by their distinct values only for an enum or a `Literal`."""
     choices = codec.choices(None)
-    if datetime not in kinds and not any(one.unpacks or one.literals for one in choices):
-        require(all(codec.matches(kind()) for kind in kinds))  # only the type counts
-        return lambda: values
-    for _, value in {*zip(map(type, values), values, strict=True)}:
-        require(any(fits_exactly(value, one) for one in choices))
+    by_type = [one for one in choices if not (one.unpacks or one.literals)]
+    doubtful = {kind for kind in kinds if not any(one.matches(_LEAVES[kind]) for one in by_type)}
+    for kind, value in {*zip(map(type, values), values, strict=True)} if doubtful else ():
+        require(kind not in doubtful or any(fits_exactly(value, one) for one in choices))
     return (lambda: [*map(codec.unpack, values)]) if any(one.unpacks for one in choices) else lambda: values
 
 
@@ -237,7 +241,7 @@ def _sequences(codec: Codec, form: Form) -> tuple[list[Codec], Any]:
 
 def _dicts(codec: Codec, form: Form) -> tuple[list[Codec], Any]:
     """Like `_sequences`, for dicts with str keys."""
-    reader = _reader_of(codec, DictCodec | TypedDictCodec, ANY_DICT)
+    reader = _reader_of(codec, DictCodec | TypedDictCodec, _ANY_FIELDS if form.kind == FIELDS else ANY_DICT)
     if isinstance(reader, DictCodec):
         require(form.kind == DICTS and STR_ONLY.issuperset(map(type, form.parts[0])))
         return [*reader.parts], reader.kind if reader.unpacks else None

@@ -129,14 +129,14 @@ def read_violations(plain, payloads, codecs):
 
 
 @contextmanager
-def results_of(name):
-    function, results = getattr(payload, name), []
+def results_of(module, name):
+    function, results = getattr(module, name), []
 
     def noted(*args):
         results.append(result := function(*args))
         return result
 
-    with patch.object(payload, name, noted):
+    with patch.object(module, name, noted):
         yield results
 
 
@@ -149,7 +149,7 @@ def search(seed, count):
     def check(example):
         found.extend(f"{violation}\n{example!r}" for violation in ([] if found else violations(example)))
 
-    with results_of("_pack_by_columns") as packed, results_of("_read_columns") as read:
+    with results_of(payload, "_pack_by_columns") as packed, results_of(unpacking, "_build_all") as read:
         check()
     return found + ["the shortcut is hardly ever taken"] * (min(len(packed), len(read)) < count)
 

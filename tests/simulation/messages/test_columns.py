@@ -82,6 +82,23 @@ async def test_a_multicall_packs_once_for_each_kind_of_peer(in_columns, monkeypa
         assert (len(packings), len(in_columns)) == (2, 3)
 
 
+async def test_few_columns_wait_for_a_peer_and_a_successor_of_this_release_gets_them_as_they_are(in_columns):
+    lines = LINES * 30
+    async with SimCluster(2) as sim:
+        desk = sim["a"].ref(Desk, "desk", on="b").proxy
+        sim.crash("b", reset=True)
+        await asyncio.sleep(0.01)
+        for _ in range(60):
+            await desk.keep(lines)
+        await desk.keep(LINES)
+
+        b = await sim.start("b")
+        await sim.run("b", b.start(Desk(), name="desk"))
+        assert await desk.count() == 1
+        assert 0 < len(in_columns) < 60
+        assert sum(map(len, in_columns[:-1])) < 1 << 20
+
+
 @pytest.mark.parametrize("is_waiting", [False, True])
 async def test_a_cast_that_is_queued_or_waits_for_room_reaches_an_older_successor_as_rows(
     is_waiting, in_columns, monkeypatch

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum, StrEnum
+from io import BytesIO
 from typing import Any, Literal, NamedTuple, NotRequired, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -14,7 +15,7 @@ import numpy as np
 import pytest
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
-from clusterkit import MessageTooLarge, UnsupportedPayload, VectorClock, message
+from clusterkit import MessageTooLarge, UnsupportedPayload, VectorClock, message, register_type
 from clusterkit.values import payload
 from clusterkit.values.annotations import codec_of
 from clusterkit.values.columns.forms import MARK, as_rows, is_in_columns
@@ -315,6 +316,27 @@ def test_a_wide_list_of_objects_travels_in_columns_between_members():
         decode(bytes(packed), "value", codec)
     with pytest.raises(UnsupportedPayload, match=f"value: {len(value)} elements"):
         encode(value, "value", codec, in_columns=True)
+
+
+@pytest.mark.parametrize("size", [10, 100_000])
+def test_a_registered_class_is_packed_only_once(size):
+    class Upload(BytesIO):
+        pass
+
+    class Photo(Upload):
+        pass
+
+    register_type(Upload, pack=Upload.read, unpack=Upload)
+    codec = result(list[tuple[Line, Upload]])
+    packed = encode(many(lambda n: (line(n), Photo(b"x" * size)), 20), "value", codec, in_columns=True)
+    assert [upload.read() for _, upload in decode(packed, "value", codec)] == [b"x" * size] * 20
+
+
+def test_a_reader_without_the_class_gets_dicts_from_columns(monkeypatch):
+    packed = encode(many(lambda n: Order([line(n)], None, {"a"})), "value", result(list[Order]), in_columns=True)
+    monkeypatch.setattr(payload, "as_rows", None)
+    expected = many(lambda n: {"lines": [{"sku": f"sku {n}", "cents": n}], "gift": None, "labels": ["a"]})
+    assert decode(packed, "value", UNTYPED.result) == expected
 
 
 def test_long_bytes_beside_objects_are_not_copied():
