@@ -53,7 +53,7 @@ class Extension:
 
     @classmethod
     def of(cls, content: Any, code: int = TYPED_EXT) -> Self:
-        """Wrap content that has arrived in segments or in columns, and so is unpacked already."""
+        """Wrap content that is unpacked already."""
         return cls(code, content, None)
 
     def content(self) -> Any:
@@ -179,11 +179,16 @@ def _build_tagged(content: Any, depth_left: int, open_tagged: Open) -> Any:
             raise PayloadError("invalid tagged value: expected [type, value]")
     tagged.value = open_value(tagged.value, depth_left, open_tagged)
     try:
-        if tagged.unset and (made := from_marks(tagged)) is not tagged:
-            return made
-        return open_tagged(tagged)
+        return open_node(open_tagged, tagged)
     except Mismatch as error:
         raise PayloadError(error.reason, error.path) from error
+
+
+def open_node(open_tagged: Open, tagged: Tagged) -> Any:
+    """Return the array or datetime that the marks describe, or else what ``open_tagged`` gives. Raises `Mismatch`."""
+    if tagged.unset and (made := from_marks(tagged)) is not tagged:
+        return made
+    return open_tagged(tagged)
 
 
 def _parse_message(content: Any) -> tuple[str, dict[str, Any]]:

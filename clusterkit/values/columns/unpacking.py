@@ -21,11 +21,12 @@ from clusterkit.values.codecs.containers import (
     SetCodec,
     TupleCodec,
     TypedDictCodec,
+    UnionCodec,
     fits_exactly,
 )
 from clusterkit.values.codecs.loader import load_object
 from clusterkit.values.codecs.objects import ObjectCodec
-from clusterkit.values.codecs.singles import TimeCodec, ValueCodec
+from clusterkit.values.codecs.singles import PlainCodec
 from clusterkit.values.codecs.zones import EPOCH, ZONE_MARK, with_zones
 from clusterkit.values.columns.forms import (
     DICTS,
@@ -42,10 +43,10 @@ from clusterkit.values.columns.forms import (
     require,
 )
 from clusterkit.values.message_types import MessageType, find_type
-from clusterkit.values.opening import Extension, Keeper, Open, open_value, openers_in, refuse
+from clusterkit.values.opening import Extension, Keeper, Open, as_plain, open_node, open_value, openers_in, refuse
 from clusterkit.values.payload_checks import FEW_CONTAINERS, MAX_DEPTH, STR_ONLY, is_many, plain_levels
 from clusterkit.values.records import DataclassRecord, Record
-from clusterkit.values.segments import MESSAGE_EXT, NARROW
+from clusterkit.values.segments import MESSAGE_EXT, NARROW, TYPED_EXT
 from clusterkit.values.signatures import ArgumentsCodec
 
 type Build = Callable[[], list[Any]]
@@ -58,6 +59,7 @@ SEQUENCE_CODECS = (
     NamedTupleCodec,
     ArgumentsCodec,
 )  # not their subclasses, which have more rules
+_NONE = PlainCodec(type(None))
 _ANY_FIELDS = TypedDictCodec({})
 _LEAVES = {datetime: EPOCH} | {kind: kind() for kind in SCALARS}  # each type with one of its values
 
@@ -122,54 +124,50 @@ class Unpacking:
     def _tagged(self, codec: Codec, form: Form, opener: Open, depth: int) -> Build:
         (code, tag), (content, *marks) = form.layout, form.parts
         if code == MESSAGE_EXT:
-            kind = find_type(tag)
-            if type(kind) is MessageType and not marks:
-                choices = codec.choices(None)
-                require(PLAIN in choices or any(issubclass(kind.cls, getattr(one, "kinds", ())) for one in choices))
-                return self._messages(kind, content, opener, depth)
-        elif type(opener) is Keeper:
+            require(not marks)
+            return self._messages(codec, find_type(tag), content, opener, depth)
+        [unsets] = marks or [None]
+        require(code == TYPED_EXT and type(tag) is str and {list}.issuperset(map(type, unsets or ())))
+
+        if type(opener) is Keeper:
             [reader] = [one for one in codec.choices(None) if one.matches_shallowly(Tagged(tag, None))]
             if isinstance(reader, ObjectCodec):
-                return self._objects(reader, form, opener, depth)
+                return self._objects(reader, content, unsets, opener, depth)
             if isinstance(reader, SetCodec):
-                require(not marks)
                 elements = self.plan(reader.elements, content, opener, depth + 1)
                 return lambda: [*map(partial(reader.collect, tag), elements())]
             if isinstance(reader, DictCodec):
-                require(not marks)
                 sides = self.plan(reader.sides, content, opener, depth + 1)
                 return lambda: [*starmap(reader.collect, sides())]
-            if type(reader) in (ValueCodec, TimeCodec) and not marks and SCALARS.issuperset(map(type, content)):
-                return lambda: [*map(reader.unpack, map(partial(Tagged, tag), content))]
 
-        # Arrays, references and the like, and objects for a reader without their class, are opened one by one.
-        builds = [
-            self.plan(PLAIN, part, opener, depth + 1) if isinstance(part, Form) else part.copy for part in form.parts
-        ]
+        # Decimals, arrays and the like, and all values for a reader without an annotation, are opened one by one.
+        values = self.plan(PLAIN, content, opener, depth + 1)
 
         def build() -> list[Any]:
-            rows = zip(*(build_part() for build_part in builds), strict=True)
-            contents = [Extension.of([tag, *rest], code) for rest in rows]
-            trees = open_value(contents, MAX_DEPTH - depth + 2, opener)
-            require(any(not one.parts and all(map(one.matches, trees)) for one in codec.choices(None)))
-            return [*map(codec.unpack, trees)]
+            nodes = map(partial(Tagged, tag), values(), *marks, strict=True)
+            trees = [*map(partial(open_node, opener), nodes)]
+            return trees if opener is as_plain else _one_by_one(codec, trees)
 
         return build
 
-    def _objects(self, reader: ObjectCodec[Any], form: Form, opener: Open, depth: int) -> Build:
-        content, *marks = form.parts
-        [unsets] = marks or [None]
-        fields = self._fields(reader.names, content, depth)
-        if unsets is not None:
-            require({list}.issuperset(map(type, unsets)))
-            if any(mark.startswith(ZONE_MARK) for mark in {*chain.from_iterable(unsets)}):
-                fields |= _in_zones(fields, unsets)
-        builds = {
-            name: self.plan(reader.codecs.get(name, PLAIN), part, opener, depth + 2) for name, part in fields.items()
-        }
+    def _objects(self, reader: ObjectCodec[Any], content: Column, unsets: Any, opener: Open, depth: int) -> Build:
+        fields, codecs = self._fields(reader.names, content, depth), dict(reader.codecs)
+        if any(mark.startswith(ZONE_MARK) for mark in {*chain.from_iterable(unsets or ())}):
+            fields |= _in_zones(fields, unsets)
+        for name in () if reader.record.has_hooks else reader.record.none_by_default:  # a hook may replace such a None
+            if not codecs.get(name, PLAIN).matches(None):
+                codecs[name] = UnionCodec([codecs[name], _NONE])
+        builds = {name: self.plan(codecs.get(name, PLAIN), part, opener, depth + 2) for name, part in fields.items()}
         return lambda: _build_all(reader.record, {name: build() for name, build in builds.items()}, unsets)
 
-    def _messages(self, kind: MessageType, content: Column, opener: Open, depth: int) -> Build:
+    def _messages(self, codec: Codec, kind: MessageType, content: Column, opener: Open, depth: int) -> Build:
+        if type(kind) is not MessageType:  # references and clocks
+            require(isinstance(content, list))
+            nodes = [Extension.of([kind.name, fields], MESSAGE_EXT) for fields in content]
+            return lambda: _one_by_one(codec, open_value(nodes, MAX_DEPTH - depth + 2, opener))
+
+        choices = codec.choices(None)
+        require(PLAIN in choices or any(issubclass(kind.cls, getattr(one, "kinds", ())) for one in choices))
         keep, refuse_tags = openers_in(opener)
         typed = kind.codecs
         builds = {
@@ -198,6 +196,11 @@ def _leaves(codec: Codec, values: list[Any], kinds: set[type]) -> Build:
     for kind, value in {*zip(map(type, values), values, strict=True)} if doubtful else ():
         require(kind not in doubtful or any(fits_exactly(value, one) for one in choices))
     return (lambda: [*map(codec.unpack, values)]) if any(one.unpacks for one in choices) else lambda: values
+
+
+def _one_by_one(codec: Codec, trees: list[Any]) -> list[Any]:
+    require(any(not one.parts and all(map(one.matches, trees)) for one in codec.choices(None)))
+    return [*map(codec.unpack, trees)]
 
 
 def _reader_of(codec: Codec, family: Any, default: Codec) -> Any:

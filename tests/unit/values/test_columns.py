@@ -87,6 +87,13 @@ class Tree:
 
 
 @dataclass
+class Loose:
+    count: int = None
+    line: Line = None
+    note: str | None = None
+
+
+@dataclass
 class Empty:
     pass
 
@@ -193,6 +200,7 @@ REGULAR = {
     ),
     "bare zones": (list[datetime], many(lambda n: datetime(2026, 1, 1, tzinfo=BERLIN) + timedelta(n))),
     "arrays": (list[np.ndarray], many(np.arange, 20)),
+    "None by default": (list[Loose], many(lambda n: Loose(n, line(n)) if n % 2 else Loose())),
     "tree": (Tree, tree(5)),
 }
 ONE_BY_ONE = {
@@ -498,6 +506,15 @@ def test_the_fields_of_a_changed_message_follow_its_checks(sent, value, read, ex
     packed = encode([version("Changed", ("part", sent), is_message=True)(value)] * COUNT)
     version("Changed", ("part", read), is_message=True)
     assert expected in read_both_ways(packed, None)
+
+
+def test_a_hook_may_replace_a_none_that_the_annotation_does_not_name():
+    def fill(self):
+        self.count = 5
+
+    plain, filling = (version("Filled", ("count", int, None), **hooks) for hooks in ({}, {"__post_init__": fill}))
+    packed = encode([plain()] * COUNT, "value", result(list[plain]))
+    assert "'count':5" in read_both_ways(packed, result(list[filling]))
 
 
 def test_a_datetime_in_utc_keeps_its_fold():
