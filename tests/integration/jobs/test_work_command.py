@@ -275,14 +275,14 @@ FROZEN = """
 
     @job
     def look():
-        return any(one is journal for one in gc.get_objects())
+        return [any(one is wanted for one in gc.get_objects()) for wanted in (job, journal)]
 """
 
 
-async def test_the_collector_skips_what_the_worker_has_loaded_but_finalizes_it_at_exit(start):
+async def test_the_collector_skips_the_package_but_not_the_program(start):
     Path("frozen.py").write_text(dedent(FROZEN))
     async with Node("shop", database="sqlite:///jobs.db") as node:
         handle = await node.jobs.enqueue("look")
         worker = await start(*WORK, "frozen", "--database", "sqlite:///jobs.db", "--burst")
-        assert (await worker.code(), await handle.result()) == (0, False), worker.lines
+        assert (await worker.code(), await handle.result()) == (0, [False, True]), worker.lines
     assert worker.count("the journal is closed") == 1
