@@ -7,6 +7,7 @@ import pytest
 from clusterkit import Config, GenServer, call, cast
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
+from clusterkit.wire.channel import Health
 from tests.support.bulk import Files, bulk, casts, downloads, narrow, serve_files, stream, uploads
 
 pytestmark = pytest.mark.simulation
@@ -118,3 +119,17 @@ async def test_an_idle_connection_that_a_firewall_forgot_is_replaced_before_it_i
         sim.world.forget("a", "b")
         await asyncio.sleep(40)
         assert await sim["a"].ref(Files, "files", on="b").call(Files.read, 1) == b"\0"
+
+
+@pytest.mark.parametrize(("limit", "size"), [(16, 20_000), (4, 70_000)])
+async def test_a_small_outbox_does_not_wait_for_delayed_acknowledgements(limit: int, size: int) -> None:
+    class Drain(GenServer):
+        async def handle_info(self, info: object) -> None:
+            pass
+
+    async with SimCluster(2, config=Config(outbox_messages=limit)) as sim:
+        await sim.run("b", sim["b"].start(Drain(), name="drain"))
+        drain, began = sim["a"].ref(Drain, "drain", on="b"), now()
+        for _ in range(20 * limit):
+            await drain.send(bytes(size))
+        assert now() - began < 20 * Health().ack_delay / 2  # in virtual time
