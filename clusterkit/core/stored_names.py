@@ -31,6 +31,7 @@ STORED_NAMES = (
     StoredName("clusterkit.jobs.processes.ProcessDied", "clusterkit.errors.ProcessDied", in_values=True),
     StoredName("clusterkit.wire.field_checks", "clusterkit.values.field_checks", in_values=True),
     StoredName("clusterkit.wire.payload", "clusterkit.values.payload", in_values=True),
+    StoredName("clusterkit.wire.payload.PayloadError", "clusterkit.values.opening.PayloadError", in_values=True),
 )
 
 

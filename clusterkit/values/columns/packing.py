@@ -137,9 +137,8 @@ class Packing:
             return self._parts(codec, values, Form.groups(values, [*map(type, unsets)]), [], depth)
 
         content = self._fields(form, writer.codecs | dict.fromkeys(dated, PLAIN), depth)
-        return Form(
-            TAGS, [TYPED_EXT, writer.tag], [content] if unmarked else [content, self.column(PLAIN, unsets, depth)]
-        )
+        marks = [] if unmarked else [self.column(PLAIN, unsets, depth)]
+        return Form(TAGS, [TYPED_EXT, writer.tag], [content, *marks])
 
     def _messages(self, kind: MessageType, values: list[Any], depth: int) -> Column | None:
         if not kind.record.names:
@@ -155,9 +154,8 @@ class Packing:
         self._budget.enter(depth + 1)
         self._count(fields := sum(map(len, form.parts)))
         self._budget.spend(fields)
-        return form._replace(
-            parts=[self.column(codecs.get(name, PLAIN), part, depth + 2) for name, part in form.named().items()]
-        )
+        parts = [self.column(codecs.get(name, PLAIN), part, depth + 2) for name, part in form.named().items()]
+        return form._replace(parts=parts)
 
     def _one_by_one(self, codec: Codec, values: list[Any], depth: int) -> Column:
         known: dict[int, Any] = {}

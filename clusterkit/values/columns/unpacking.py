@@ -53,12 +53,7 @@ type Build = Callable[[], list[Any]]
 
 ANY_LIST = ListCodec(PLAIN)
 ANY_DICT = DictCodec(dict, PLAIN, PLAIN)
-SEQUENCE_CODECS = (
-    ListCodec,
-    TupleCodec,
-    NamedTupleCodec,
-    ArgumentsCodec,
-)  # not their subclasses, which have more rules
+SEQUENCE_CODECS = (ListCodec, TupleCodec, NamedTupleCodec, ArgumentsCodec)  # their subclasses have more rules
 _NONE = PlainCodec(type(None))
 _ANY_FIELDS = TypedDictCodec({})
 _LEAVES = {datetime: EPOCH} | {kind: kind() for kind in SCALARS}  # each type with one of its values
@@ -205,11 +200,9 @@ def _one_by_one(codec: Codec, trees: list[Any]) -> list[Any]:
 
 def _reader_of(codec: Codec, family: Any, default: Codec) -> Any:
     """Return the only member of a union that reads lists, or dicts. ``default`` stands in for `PLAIN`."""
-    readers = [
-        default if one is PLAIN else one for one in codec.choices(None) if one is PLAIN or isinstance(one, family)
-    ]
+    readers = [one for one in codec.choices(None) if one is PLAIN or isinstance(one, family)]
     require(len(readers) == 1)
-    return readers[0]
+    return default if readers[0] is PLAIN else readers[0]
 
 
 def _take_apart(codec: Codec, values: list[Any], kinds: set[type]) -> Form:
