@@ -3,7 +3,7 @@
 import asyncio
 import socket
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 
 BUFFER = 32 << 10  # bytes; small, so that the queue builds up in the sender and not here
 BURST = 0.005  # seconds of unused rate that a connection may catch up on
@@ -37,19 +37,24 @@ async def _forward(client: socket.socket, target: int, bytes_per_second: float) 
 @asynccontextmanager
 async def narrow_link(target: int, mbit: float) -> AsyncIterator[int]:
     """Yield a port that leads to the port ``target`` at so many Mbit/s."""
+    loop = asyncio.get_running_loop()
+    connections: list[asyncio.Task[None]] = []
 
-    async def accept() -> None:
-        async with asyncio.TaskGroup() as connections:
-            while True:
-                client, _ = await asyncio.get_running_loop().sock_accept(listener)
-                connections.create_task(_forward(client, target, mbit * 125_000))
+    # `sock_accept` would lose a socket when it is cancelled, and so would a task that has not begun.
+    def accept() -> None:
+        with suppress(BlockingIOError):
+            client = sockets.enter_context(listener.accept()[0])
+            client.setblocking(False)
+            connections.append(asyncio.create_task(_forward(client, target, mbit * 125_000)))
 
-    with _new_socket() as listener:
+    with _new_socket() as listener, ExitStack() as sockets:
         listener.bind(("127.0.0.1", 0))
         listener.listen()
-        accepting = asyncio.create_task(accept())
+        loop.add_reader(listener, accept)
         try:
             yield listener.getsockname()[1]
         finally:
-            accepting.cancel()
-            await asyncio.wait([accepting])
+            loop.remove_reader(listener)
+            for connection in connections:
+                connection.cancel()
+            await asyncio.gather(*connections, return_exceptions=True)
