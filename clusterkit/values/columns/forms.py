@@ -152,7 +152,8 @@ def rows_of(column: Column) -> list[Any]:
 def pack_columns(column: Column, *, is_wide: bool) -> tuple[bytes, int]:
     """Return the payload in columns for a column with one value, and an upper bound of its size as rows.
 
-    Return no bytes if the value has too few extensions to gain, or if a column is longer than a list of this payload may be.
+    Return no bytes if the value has too few extensions to gain, or if a column is longer than a list of this payload
+    may be.
     """
     forms = [*_forms_in(column)]
     may_be_sent = is_wide or all(_length(part) <= MAX_WIDTH for form in forms for part in form.parts)
