@@ -30,6 +30,12 @@ that reads stored data is not listed, because it stays.
     0.12 records the coverage of alarms only while all holders announce 3. Afterwards any value but 2 will do.
 ``job request names``
     The commands and the dashboard of 0.12 send ``jobs`` as ``job_queue``, ``job_waits`` and ``job_times`` too.
+``keys of rings``
+    0.12 takes only the lock under the key of its own ring, so a ring that is not the home of its database takes both.
+    Afterwards the home's is enough, once `settle` has imported the other again. A client asks for the home before each
+    lock while its member is of 0.12, which chooses none.
+``named storage``
+    A member of 0.12 lacks ``locks.check_once``, and needs no storage for `once`.
 ``overdue voters``
     A leader of 0.12 never replaces a voter that stays down, so a newer voter takes the partition over for that.
 ``page field known``

@@ -11,26 +11,29 @@ The top bit makes the number higher than any incarnation, which tells a label fr
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
 from clusterkit.core.identity import NodeId
 from clusterkit.disk.sqlite import FileErrors
-from clusterkit.locks.registers import EPOCH, Registers, Versioned
+from clusterkit.locks.record import LockRecord
+from clusterkit.locks.registers import EPOCH, LOCKS, Registers, Versioned, prefix_of, ring_in
 from clusterkit.locks.session import register_of
 from clusterkit.locks.session_files import SessionFiles
 from clusterkit.runtime import Threads, wall_time
 from clusterkit.store.protocol.operations import OK, KeyOperation
 from clusterkit.store.sql.database import Database
-from clusterkit.store.sql.dialect import USED_REGISTERS, key_range
-from clusterkit.store.sql.plan import CHANGE_REGISTER, READ_REGISTER, REGISTER, register_state
+from clusterkit.store.sql.dialect import KEY_AT, USED_REGISTERS, key_range, lasting_part
+from clusterkit.store.sql.plan import CHANGE_REGISTER, LOWEST, READ_REGISTER, REGISTER, register_state
 from clusterkit.store.sql.records import Record
 from clusterkit.store.sql.url import SqliteUrl
 
 T = TypeVar("T")
 _PID, _SYSTEM, _TOP = 64, 96, 160  # the positions of the bits
 _MAX_DIGITS = 64
+_KEYS = "SELECT key FROM clusterkit_entry WHERE key >= $1 AND key < $2"
 
 
 def label_of(node: NodeId, process: Record) -> str:
@@ -72,6 +75,7 @@ class DatabaseRegisters:
 
     def __init__(self, database: Database) -> None:
         self.may_go_back = not isinstance(database.url, SqliteUrl)
+        self.identity = lasting_part(database.identity)
         self._database = database
         url = database.url
         self._files = SessionFiles(Path(f"{url.path}-sessions"), url.path) if isinstance(url, SqliteUrl) else None
@@ -94,7 +98,10 @@ class DatabaseRegisters:
 
     async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:  # noqa: ARG002
         """Replace a register's value if its state is still ``seen``; see `Registers.change` for the result."""
-        operation = KeyOperation(CHANGE_REGISTER, 0, REGISTER + key, value, version=register_state(*seen))
+        skip = 0
+        if key.startswith(LOCKS) and (record := LockRecord.unpack(value)).offset:  # so that a free lock needs no row
+            skip, value = record.offset, replace(record, offset=0).pack()
+        operation = KeyOperation(CHANGE_REGISTER, skip, REGISTER + key, value, version=register_state(*seen))
         code, value, version, *_ = await self._database.submit(operation)
         return code == OK, Versioned(int(version), value)
 
@@ -102,6 +109,24 @@ class DatabaseRegisters:
         """List the registers that have a value."""
         rows = await self._database.query(USED_REGISTERS, *key_range(REGISTER + prefix), limit)
         return [key.decode().removeprefix(REGISTER) for (key,) in rows]
+
+    async def rings(self) -> list[str]:
+        """List the rings whose locks have rows, with one query for each."""
+        found: list[str] = []
+        first, end = key_range(REGISTER + LOCKS)
+        while rows := await self._database.query(KEY_AT, first, end, 0):
+            found.append(ring_in(rows[0][0].decode()))
+            _, first = key_range(REGISTER + prefix_of(found[-1]))
+        return found
+
+    async def names(self, ring: str) -> list[str]:
+        """List the locks of a ring that have rows, including free ones."""
+        prefix = REGISTER + prefix_of(ring)
+        return [key.decode().removeprefix(prefix) for (key,) in await self._database.query(_KEYS, *key_range(prefix))]
+
+    async def raise_lowest(self, version: int) -> None:
+        """Give the registers that have no row at least this version."""
+        await self._database.submit(KeyOperation("fence", 0, LOWEST, fence=(LOWEST, version)))
 
     def has_ended(self, session: str) -> bool:
         """Return whether the process of a session has exited, according to its label or its file."""

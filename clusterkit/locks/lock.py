@@ -5,6 +5,7 @@ the same way that `asyncio.timeout` turns a cancellation into `TimeoutError`.
 """
 
 import asyncio
+from functools import partial
 from math import inf
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Self
 from clusterkit.errors import ConfigError, LockLost, LockTimeout, UsageError
 from clusterkit.locks.client import LockClient
 from clusterkit.locks.session import Ticket
+from clusterkit.locks.sharing import enter_both
 from clusterkit.runtime import now
 
 if TYPE_CHECKING:
@@ -111,11 +113,10 @@ class Lock:
         ticket = None
         try:
             deadline = inf if self._wait is None else now() + self._wait
-            self._client = await self._locks._client_by(deadline)  # noqa: SLF001 - not for programs
-            key = self._locks.key(self.name)
-            ticket = await self._client.enter(
-                key, self._size, deadline, once=once, is_election=self._is_election, shared=self._shared
-            )
+            client = self._client = await self._locks.prepare(deadline, once=once)
+            keys = self._locks.keys(self.name)
+            enter = partial(client.enter, keys[0]) if len(keys) == 1 else partial(enter_both, client, keys)
+            ticket = await enter(self._size, deadline, once=once, is_election=self._is_election, shared=self._shared)
         except (LockTimeout, ConfigError, UsageError) as error:
             raise type(error)(f"lock {self.name!r}: {error}") from error.__cause__
         finally:
@@ -139,8 +140,9 @@ class Lock:
         """
         ticket = self._held()
         assert self._client is not None
-        if not await self._client.finish(ticket):
-            raise self._loss(ticket)
+        for held in filter(None, (ticket, ticket.outer)):
+            if not await self._client.finish(held):
+                raise self._loss(ticket)
 
     def keep_until(self, task: asyncio.Task[None]) -> None:
         """Delay the release of the lock until ``task`` has finished, even if the block ends earlier."""

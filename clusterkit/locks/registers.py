@@ -10,6 +10,22 @@ EPOCH = "epoch"
 
 The register has a value if a failover can undo changes that have returned, and a new value after each failover.
 """
+HOME = "home"
+"""The key of a database's register with the ring whose locks all rings share; see `clusterkit.locks.sharing`."""
+LOCKS = "lock/"
+"""The beginning of the keys of all locks."""
+ALL_KEYS = 2**31 - 1
+"""A limit for `Registers.keys` that leaves nothing out."""
+
+
+def prefix_of(ring: str) -> str:
+    """Return the beginning of the keys of a ring's locks."""
+    return f"{LOCKS}{ring}/"
+
+
+def ring_in(key: str) -> str:
+    """Return the ring in the key of a lock."""
+    return key.split("/")[1]
 
 
 class Versioned(NamedTuple):

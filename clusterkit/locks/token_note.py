@@ -1,8 +1,7 @@
 """``locks.txt``: a state directory's note of the file of locks that its node uses, and of that file's highest version.
 
 The file of locks can be lost while the data that it has fenced lasts, as when a container is replaced. The note lets
-`clusterkit.locks.one_machine` notice that, and keep the tokens rising. It is not a copy of the locks: a copy could not
-know what other processes have changed since, and would carry finished jobs to another site.
+`clusterkit.locks.machine_history` notice that, and keep the tokens rising.
 
 The note is one line of ASCII, such as ``3f9c0a17d2b45e68 1000042``: the identity of the file, a space, and the version.
 Readers ignore anything after the next space or line break, so a later release can add fields.

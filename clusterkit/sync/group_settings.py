@@ -103,7 +103,7 @@ def contradiction(first: dict[str, Any], second: dict[str, Any]) -> str:
     """Return the name of a setting in which two users differ, or ``""``."""
     # One user's database would hide the data in the other user's state directory.
     for one, other in ((first, second), (second, first)):
-        if one.get("database") and "state_dir" in other and not other.get("database"):
+        if one.get("database") not in (None, "", "memory") and "state_dir" in other and not other.get("database"):
             return "database"
     return next((key for key, value in first.items() if second.get(key, value) != value), "")
 

@@ -15,7 +15,7 @@ from clusterkit.contrib.django.project import EXAMPLE
 from clusterkit.errors import ConfigError
 from clusterkit.jobs.model.queues import is_queue_name
 from clusterkit.store.sql.django_alias import folder_of_tests, is_alias
-from clusterkit.store.sql.url import parse_url
+from clusterkit.store.sql.url import is_memory, parse_url
 from clusterkit.sync.django_settings import configured_backends, project_settings
 from clusterkit.sync.group_settings import Settings
 
@@ -42,7 +42,11 @@ def check_sessions(**_: Any) -> list[Any]:
     problem = "Sessions are kept only in the workers' memory, so a restart or --max-requests logs everybody out."
     example = 'f"sqlite:///{BASE_DIR}/cache.db"'
     hint = f"Add a 'database' to the OPTIONS of the cache {settings.SESSION_CACHE_ALIAS!r}, such as {example}."
-    return [] if any(stored.values()) else [checks.Warning(problem, hint, id="clusterkit.W001")]
+    return (
+        []
+        if any(value and not is_memory(value) for value in stored.values())
+        else [checks.Warning(problem, hint, id="clusterkit.W001")]
+    )
 
 
 def check_limits(**_: Any) -> list[Any]:

@@ -104,14 +104,25 @@ DatabaseUrl: TypeAlias = SqliteUrl | PostgresUrl
 
 
 def find_url(given: str | None, environ: Mapping[str, str]) -> DatabaseUrl | None:
-    """Parse ``database=``, or CLUSTERKIT_DATABASE if that is None. An empty string means no database."""
+    """Parse ``database=``, or CLUSTERKIT_DATABASE if that is None. An empty string and "memory" mean no database."""
     if given is not None and not isinstance(given, str):
         raise ConfigError(f"database must be a URL in a str, not a {type(given).__name__}: {_EXAMPLES}")
     text = (environ.get(VARIABLE, "") if given is None else given).strip()
     try:
-        return parse_url(text) if text else None
+        return check_url(text) if text else None
     except ConfigError as error:
         raise ConfigError(f"{VARIABLE if given is None else 'database'}: {error}") from None
+
+
+def is_memory(text: object) -> bool:
+    """Return whether the value of ``database=`` chooses the members' memory."""
+    return isinstance(text, str) and text.strip() == "memory"
+
+
+@hides_variables
+def check_url(text: str) -> DatabaseUrl | None:
+    """Like `parse_url`, but return None for "memory"."""
+    return None if is_memory(text) else parse_url(text)
 
 
 @hides_variables
@@ -160,7 +171,7 @@ def _parse_alias(rest: str, environ: Mapping[str, str]) -> DatabaseUrl:
 
 def _parse_sqlite(rest: str) -> SqliteUrl:
     if rest.removeprefix("/") in ("", ":memory:"):
-        raise ConfigError("workers cannot share a SQLite database in memory: name a file, or give no database")
+        raise ConfigError('workers cannot share a SQLite database in memory: name a file, or write "memory"')
     if not rest.startswith("/"):
         raise ConfigError("a SQLite URL has no host: write sqlite:///relative/path.db or sqlite:////absolute/path.db")
     if "?" in rest:

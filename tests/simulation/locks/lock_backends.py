@@ -1,10 +1,11 @@
-"""The product's single-machine and etcd lock registers, on a simulated disk and a model of etcd's gateway."""
+"""The product's lock registers on a simulated disk, on a model of etcd's gateway, and on a model of a database."""
 
 import asyncio
 import json
 import random
 import sqlite3
 from contextlib import nullcontext
+from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -12,10 +13,13 @@ from unittest.mock import patch
 
 from clusterkit.config import Config
 from clusterkit.disk.sqlite import SqliteFile
+from clusterkit.locks.database import DatabaseRegisters
 from clusterkit.locks.etcd import EtcdRegisters
 from clusterkit.locks.one_machine import KIND, OneMachine
 from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.runtime import Threads
+from clusterkit.store.protocol.operations import KeyOperation
+from clusterkit.store.sql.plan import EXPIRE, REGISTER, Plan, Row, Snapshot
 from tests.simulation.locks.lock_histories import LEASE, SECONDS, TIMEOUT, Channel, DriftingLoop, World
 from tests.support.lock_checker import Access
 from tests.support.registers import MemoryRegisters
@@ -40,9 +44,9 @@ class OneFile:
         db.execute(f"PRAGMA synchronous = {FULL}")
         writers = SimpleNamespace(held=nullcontext, close=lambda: None)  # there is one connection, and no real file
         with patch("clusterkit.locks.one_machine.WriterLock", lambda _: writers):
-            file = OneMachine(SqliteFile(Path("simulated"), KIND, db), Threads(1, "simulated"))
+            file = OneMachine(SqliteFile(Path("simulated"), KIND, db), Threads(1, "simulated"), "")
         file._boot = b"start %d" % len(self._files)
-        file._skip_lost_versions()
+        file._recover()
         self._files.append(file)
         self.committed(file)
 
@@ -93,6 +97,52 @@ class FileView(MemoryRegisters):
             return changed and not seems_to_fail, after
 
         return await self._channel.send(change)
+
+
+class TwoRings:
+    """A database with two rings, in which free registers lose their rows. Nodes b and c are in the second ring.
+
+    For even seeds, node a is in the home. For odd seeds it is a member of 0.12 in the second ring, which knows only
+    that ring's keys. Either ring's registers may begin far ahead of the other's.
+    """
+
+    seconds = SECONDS
+
+    def __init__(self, loop: DriftingLoop) -> None:
+        self.chance = random.Random(f"database:{loop.seed}")
+        self.is_faulty = True
+        self._of_a = ("lock/second/",) if loop.seed % 2 else ("lock/home/",)
+        self._requests = count()
+        ahead = f"{REGISTER}lock/{self.chance.choice(['home', 'second'])}/report"
+        self._rows = {ahead: Row((5_000).to_bytes(8), b"first", 0.0)}
+
+    def prefixes(self, node: str) -> tuple[str, ...]:
+        return self._of_a if node == "a" else ("lock/home/", "lock/second/")
+
+    def registers(self, node: str, channel: Channel, dead: set[str]) -> Registers:
+        def submit(operation: KeyOperation) -> Any:
+            return channel.send(lambda: self._perform(operation))
+
+        registers = DatabaseRegisters(SimpleNamespace(url=None, identity="simulated", submit=submit))
+        registers.may_go_back = False
+        return registers
+
+    async def _perform(self, operation: KeyOperation) -> Any:
+        plan = Plan([operation._replace(request=b"%d" % next(self._requests))], Snapshot(self._rows, (), 1e9))
+        for key, value, request, expires, _ in plan.changes:
+            self._rows[key.decode()] = Row(value, request, expires and 0.0)
+            if value is None:
+                del self._rows[key.decode()]
+        return plan.outcomes[0]
+
+    async def trouble(self, world: World) -> None:
+        world.faults["expiry"] += 1
+        for key in list(self._rows):
+            if self.chance.random() < 0.5:
+                await self._perform(KeyOperation(EXPIRE, 0, key))
+
+    async def aclose(self) -> None:
+        pass
 
 
 class Etcd:

@@ -127,16 +127,17 @@ class Life:
 class Owner:
     """What `Lock` needs of a node."""
 
-    def __init__(self, client: LockClient) -> None:
+    def __init__(self, client: LockClient, prefixes: tuple[str, ...] = ("lock/",)) -> None:
         self._client = client
+        self._prefixes = prefixes
         self.entered: dict[tuple[asyncio.Task[Any] | None, str], Lock] = {}
         self.counters: Counter[str] = Counter()
 
-    async def _client_by(self, _deadline) -> LockClient:
+    async def prepare(self, deadline, once) -> LockClient:
         return self._client
 
-    def key(self, name: str) -> str:
-        return f"lock/{name}"
+    def keys(self, name: str) -> list[str]:
+        return [prefix + name for prefix in self._prefixes]
 
 
 class World:
@@ -160,11 +161,13 @@ class World:
         self.is_stuck = False
 
     def note(self, what: str, lock: str, token: int, node: str) -> None:
+        if SIZES.get(lock, 1) > 1 and hasattr(self.place, "prefixes") and self.place.prefixes(node) == ("lock/home/",):
+            token = -token  # each ring numbers the holders of a semaphore by itself
         if not self.has_ended:  # then crashed nodes run once more, only to be cleaned up
             self.history.append(Event(what, lock, token, node))
 
     def note_access(self, access: Access) -> None:
-        if not self.has_ended:
+        if not self.has_ended and not hasattr(self.place, "prefixes"):  # a database rewrites the values
             self.accesses.append(access)
         if access.key.startswith("session/") and access.value and access.returned == inf:
             self._renewals[access.key.split("/")[1]].set()
@@ -197,11 +200,15 @@ class World:
     async def _live(self, life: Life) -> None:
         registers = self.place.registers(life.name, life.channel, self.dead)
         registers = RecordingRegisters(registers, f"{life.name}{len(self.former)}", self.tick, self.note_access)
-        client = life.client = LockClient(life.name, registers, self._notify, lease=LEASE, timeout=TIMEOUT)
-        owner, chance = Owner(client), random.Random(f"{self.loop.seed}:{life.name}:{len(self.former)}")
+        life.client = LockClient(life.name, registers, self._notify, lease=LEASE, timeout=TIMEOUT)
+        owner, chance = self._owner(life), random.Random(f"{self.loop.seed}:{life.name}:{len(self.former)}")
         for lock, size in SIZES.items():
             life.tasks += [life.machine.spawn(self._use(life.name, owner, lock, size, chance)) for _ in range(2)]
         life.tasks.append(life.machine.spawn(self._do_jobs(life.name, owner, chance)))
+
+    def _owner(self, life: Life) -> Owner:
+        assert life.client is not None
+        return Owner(life.client, *([self.place.prefixes(life.name)] if hasattr(self.place, "prefixes") else []))
 
     def _notify(self, node: str, key: str, seen: Versioned) -> None:
         if (life := self.lives.get(node)) is not None and life.client is not None and self.chance.random() < 0.7:
@@ -332,7 +339,7 @@ class World:
         """Cancel a request for a lock that nobody else changes, perhaps while it is on its way."""
         assert life.client is not None
         with suppress(ClusterError, OSError):
-            async with asyncio.timeout(self.chance.uniform(0.01, 0.03)), Lock(Owner(life.client), f"of {life.name}"):
+            async with asyncio.timeout(self.chance.uniform(0.01, 0.03)), Lock(self._owner(life), f"of {life.name}"):
                 pass
 
     async def _check_that_all_is_free(self) -> None:
@@ -346,7 +353,7 @@ class World:
         async with asyncio.timeout(QUIET):
             while True:
                 try:
-                    async with Lock(Owner(life.client), name, size) as lock:
+                    async with Lock(self._owner(life), name, size) as lock:
                         self.note("enter", name, lock.token, life.name)
                         return
                 except NoQuorum:  # a voter that has just come back still asks the others

@@ -6,8 +6,9 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from clusterkit.locks import fence, voting
+from clusterkit.locks import fence, sharing, voting
 from clusterkit.locks.client import LockClient
+from clusterkit.locks.database import DatabaseRegisters
 from clusterkit.locks.etcd import EtcdRegisters
 from clusterkit.locks.lease import Observer
 from clusterkit.locks.lease_timer import LeaseTimer
@@ -16,7 +17,7 @@ from clusterkit.locks.session import LockSession
 from clusterkit.locks.voter import Voter
 from clusterkit.locks.voter_file import VoterFile
 from clusterkit.locks.voters import VoterRegisters
-from tests.simulation.locks.lock_backends import Etcd, OneFile
+from tests.simulation.locks.lock_backends import Etcd, OneFile, TwoRings
 from tests.simulation.locks.lock_voters import Voters
 
 OVERLAP, UNEXPLAINED = "beside", "not linearizable"
@@ -76,10 +77,21 @@ MISTAKES = {
         OneMachine._change, "new = ", "seen = self._read(key); new = ", UNEXPLAINED, OneFile
     ),
     "use versions again after a power failure": Mistake(
-        OneMachine._skip_lost_versions, "_SKIPPED", "0", "went back", OneFile, seed=1
+        OneMachine._recover, "SKIPPED", "0", "went back", OneFile, seed=1
     ),
     "do not sync that a job is done": Mistake(LockClient.finish, "durable=True", "durable=False", "again", OneFile),
     "change any version in etcd": Mistake(EtcdRegisters.change, "key, version,", "key, None,", UNEXPLAINED, Etcd),
+    # rings that share a database
+    "take only the lock of the own ring": Mistake(
+        sharing.enter_both, "keys[0], skip", "keys[0] + ' elsewhere', skip", OVERLAP, TwoRings
+    ),
+    "take only the lock of the home": Mistake(
+        sharing.enter_both, "keys[1], token", "keys[1] + ' elsewhere', token", OVERLAP, TwoRings, seed=1
+    ),
+    "use a token that only one ring has given out": Mistake(
+        LockClient._wait, "ticket.token != ticket.wanted", "False", "went back", TwoRings, seed=4
+    ),
+    "drop the offset of a record": Mistake(DatabaseRegisters.change, "= record.offset,", "= 0,", "went back", TwoRings),
     # voters
     "take one voter for a majority": Mistake(VoterRegisters.__init__, "// 2 + 1", "// 2", UNEXPLAINED, Voters),
     "promise any ballot": Mistake(voting.promise, "ballot > slot.promised", "True", UNEXPLAINED, Voters),

@@ -1,4 +1,4 @@
-"""Locks under faults, on all three back ends: no two holders, no decreasing token, and no job run twice.
+"""Locks under faults, on all back ends: no two holders, no decreasing token, and no job run twice.
 
 The suite plays a few seeds and mistakes. ``-m long`` plays 1,000 seeds for each place, and the other mistakes.
 """
@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from clusterkit.locks.client import LockClient
-from tests.simulation.locks.lock_backends import Etcd, OneFile
+from tests.simulation.locks.lock_backends import Etcd, OneFile, TwoRings
 from tests.simulation.locks.lock_histories import World, simulate_locks
 from tests.simulation.locks.lock_mistakes import MISTAKES
 from tests.simulation.locks.lock_voters import Voters
@@ -20,6 +20,7 @@ from tests.support.plants import Plants
 IN_CI = {
     *("count from the answer", "count what was seen of earlier versions", "count tokens on each node"),
     *("let any token through the fence", "change any version in the file", "use versions again after a power failure"),
+    *("take only the lock of the own ring", "use a token that only one ring has given out"),
     *("change any version in etcd", "take one voter for a majority"),
 }
 """The mistakes that CI plants: some for each back end, among those that the first seed finds."""
@@ -49,6 +50,7 @@ def check(seeds: range, place: Any) -> Counter[str]:
         (OneFile, range(3), ["halt", "_cut", "crash", "power failure"]),
         (Etcd, range(2), ["election"]),
         (Voters, range(1, 2), ["lost disk"]),
+        (TwoRings, range(4), ["expiry", "crash"]),
     ],
 )
 def test_no_two_holders_overlap_under_faults(place: Any, seeds: range, faults: list[str]) -> None:
@@ -58,7 +60,7 @@ def test_no_two_holders_overlap_under_faults(place: Any, seeds: range, faults: l
 @pytest.mark.law
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [0])
-@pytest.mark.parametrize("place", [OneFile, Etcd, Voters])
+@pytest.mark.parametrize("place", [OneFile, Etcd, Voters, TwoRings])
 def test_no_two_holders_overlap_for_one_seed(place: Any, seed: int) -> None:
     assert faults_of(simulate_locks(seed, place)) == []
 
@@ -66,7 +68,7 @@ def test_no_two_holders_overlap_for_one_seed(place: Any, seed: int) -> None:
 @pytest.mark.long
 @pytest.mark.repeats("test_no_two_holders_overlap_for_one_seed")
 @pytest.mark.timeout(3_600)
-@pytest.mark.parametrize("place", [OneFile, Etcd, Voters])
+@pytest.mark.parametrize("place", [OneFile, Etcd, Voters, TwoRings])
 @pytest.mark.parametrize("first", range(0, 1_000, 100))
 def test_no_two_holders_overlap_for_a_thousand_seeds(place: Any, first: int) -> None:
     print(check(range(first, first + 100), place))

@@ -8,13 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from clusterkit.locks import one_machine, token_note
-from clusterkit.locks.one_machine import OneMachine
+from clusterkit.locks import finished_file, machine_history, token_note
+from clusterkit.locks.machine_history import MachineRegisters
+from clusterkit.locks.record import LockRecord, LockRequest
 from clusterkit.locks.token_note import NOTE, TokenNote, read_note, write_note
 from clusterkit.runtime import Threads
 
 SAMPLE = Path(__file__).parent / "samples" / "locks-1.txt"
 LOCK = "lock/shop/report"
+HELD = LockRecord().join(LockRequest(1, "script/5f", 1, 0.0), 1).pack()
 
 
 @pytest.fixture
@@ -24,7 +26,7 @@ def state(tmp_path):
 
 
 async def opened(folder, state):
-    return aclosing(await OneMachine.open(Threads(1, "test"), folder, state))
+    return aclosing(await MachineRegisters.open(Threads(1, "test"), folder, storage=state or "", store=None))
 
 
 async def change(registers, key=LOCK, value=None):
@@ -58,18 +60,18 @@ def test_further_fields_are_ignored(state):
 async def test_a_file_that_lasts_keeps_its_small_versions_in_silence(state, tmp_path, caplog):
     assert [await use(tmp_path / "locks", state) for _ in range(3)] == [1, 2, 3]
     assert levels(caplog) == []
-    assert [path.name for path in state.iterdir()] == [NOTE]
 
 
-async def test_a_loss_is_logged_once_and_versions_rise(state, tmp_path, caplog):
+async def test_a_loss_without_a_copy_of_the_finished_jobs_is_logged_once(state, tmp_path, caplog):
     before = await use(tmp_path / "lost", state, 5)
+    (state / finished_file.FILE).unlink()
     assert before < await use(tmp_path / "new", state) < await use(tmp_path / "new", state)
     assert levels(caplog) == [logging.ERROR]
-    assert all(part in caplog.text for part in (str(state), "CLUSTERKIT_LOCAL_DIR", "once"))
+    assert all(part in caplog.text for part in (str(state), "once"))
 
 
 async def test_the_note_follows_a_long_run(state, tmp_path, monkeypatch):
-    monkeypatch.setattr(one_machine, "_SKIPPED", 10)
+    monkeypatch.setattr(machine_history, "SKIPPED", 10)
     async with await opened(tmp_path / "lost", state) as registers:
         for _ in range(40):
             assert await change(registers) < read_note(state).version + 10
@@ -82,17 +84,17 @@ async def test_a_copy_from_before_the_note_counts_as_a_loss(state, tmp_path, cap
     await use(tmp_path / "locks", state, 5)
     highest = await use(tmp_path / "locks", state)
     assert await use(tmp_path / "copy", state) > highest
-    assert levels(caplog) == [logging.ERROR]
+    assert levels(caplog) == []
 
 
 async def test_a_lock_that_a_script_already_holds_is_raised_but_not_its_session(state, tmp_path):
     before = await use(tmp_path / "lost", state, 5)
     async with await opened(tmp_path / "new", None) as script:
-        await change(script, LOCK, b"held")
+        await change(script, LOCK, HELD)
         session = await change(script, "session/script", b"alive")
         async with await opened(tmp_path / "new", state):
             assert (await script.read(LOCK)).version > before
-            assert (await script.read(LOCK)).value == b"held"
+            assert (await script.read(LOCK)).value == HELD
             assert (await script.read("session/script")).version == session
 
 
@@ -114,7 +116,7 @@ async def test_locks_work_if_the_note_can_be_neither_read_nor_replaced(state, tm
     (state / NOTE).mkdir()
     assert await use(tmp_path / "locks", state, 3) == 3
     assert levels(caplog) == [logging.WARNING] * 2
-    assert [path.name for path in state.iterdir()] == [NOTE]
+    assert [path.name for path in state.glob(f"{NOTE}*")] == [NOTE]
 
 
 def test_a_full_disk_leaves_the_former_note(state, monkeypatch):
