@@ -31,6 +31,11 @@ class Timer:
         """Whether the timer may still fire, or has fired and its message is queued."""
         return self in self._timers.live
 
+    @property
+    def repeats(self) -> bool:
+        """Whether the timer comes from `GenServer.every`."""
+        return self._period is not None
+
     def arm(self) -> None:
         """Schedule the next time at which the timer fires."""
         self._handle = self._timers.loop.call_at(self._at, self._due)

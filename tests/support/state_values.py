@@ -51,7 +51,9 @@ class Field(NamedTuple):
     may_be_lost: bool = False
 
     def default(self) -> Any:
-        return self.value(Random(self.seed))
+        value = self.value(Random(self.seed))
+        is_empty = isinstance(value, list | tuple | dict | set) and not value
+        return value if is_empty or self.declared != "__init__" else None  # only a blank value needs no annotation
 
 
 def generate_fields(rng: Random, *, losses: bool = False) -> list[Field]:

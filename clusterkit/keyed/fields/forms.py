@@ -41,7 +41,7 @@ _SEQUENCES, _SETS, _DICTS = (list, tuple), (set, frozenset), (dict, OrderedDict,
 _BUILT_IN: dict[str, type] = {kind.__name__: kind for kind in (*_SINGLE, *_SEQUENCES, *_SETS, *_DICTS, Decimal)}
 _NAMES = {kind: name for name, kind in _BUILT_IN.items()}
 _INITIAL = "initial"  # the factory of the field's value in a new actor
-CACHE_ADVICE = "make it a field, or begin its name with _ if it may be computed again"
+_CACHE_ADVICE = "make it a field, or begin its name with _ if it may be computed again"
 
 
 class Comparison:
@@ -175,7 +175,7 @@ class Comparison:
         for name in sorted(name for name in names if not name.startswith("_")):
             if isinstance(getattr(type(value), name, None), cached_property):
                 if name not in vars(loaded) or not _is_rebuilt(vars(value)[name], vars(loaded)[name]):
-                    self._lose(f"has a cached_property {name} that is not saved: {CACHE_ADVICE}")
+                    self._lose(f"has a cached_property {name} that is not saved: {_CACHE_ADVICE}")
             elif not _is_rebuilt(vars(value)[name], getattr(loaded, name, self)):
                 self._lose(f"has an attribute {name} that is not saved: make it a field, or begin its name with _")
         for name, part in (getattr(value, "__pydantic_private__", None) or {}).items():

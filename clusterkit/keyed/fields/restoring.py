@@ -7,6 +7,7 @@ These rules apply to the fields of the actor, and to the fields of the dataclass
   it.
 - A value is checked against its annotation only if the annotation has changed, so a version of a program can always
   read what it has saved. A class that has moved to another module is no change.
+- A field that gets its first annotation keeps the types of its values, unless that annotation names other classes.
 - If the actor has a ``migrate`` method, it is called for unknown fields and for values that do not fit.
 
 A value that does not fit a changed `TypedDict` or `NewType` is loaded with a warning if there is no ``migrate``, so
@@ -17,7 +18,9 @@ checked again. A stored state may record nothing about the keys of a `TypedDict`
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Any
+from copy import deepcopy
+from itertools import cycle
+from typing import Any, Union, get_args, get_origin
 from zlib import crc32
 
 from clusterkit.core.foreign_errors import name_of, text_of
@@ -37,6 +40,7 @@ from clusterkit.values.stored import check_fit
 
 _DEFINITIONS = "_defined:"  # followed by the name of a field
 _MODULE = "_module:"  # followed by a module that has a type of the annotations
+_UNANNOTATED = crc32(b"None")  # the checksum of a field without an annotation
 
 
 def _text_of(hint: Any) -> str:
@@ -151,9 +155,17 @@ class StateRestorer:
             is_changed = not is_moved(hint, text_of_hint(hint), saved_shape, loader.former_modules())
         order = TupleOrder(forms_of(packed).get(ORDER + name, {}))
         value = loader.load_field(tree, codec, order, is_strict=is_changed)
+        form = forms_of(packed).get(name)
+
+        # A changed annotation decides the types, and not the form. But a first annotation describes what was there:
+        # `dict[str, int]` must not make a dict of a `Counter`, nor `list` make lists of the tuples in it.
+        if is_changed and form is not None and saved == _UNANNOTATED:
+            restoration = Restoration(classes, getattr(actor, name, None), order)
+            if _is_instance(restoration.apply(form, deepcopy(value)), hint):
+                value = restoration.apply(form, value)
         if is_changed:
-            loader.unknown.is_exact = False  # the new annotation decides the types, not the form
-        elif (form := forms_of(packed).get(name)) is not None:
+            loader.unknown.is_exact = False
+        elif form is not None:
             restoration = Restoration(classes, getattr(actor, name, None), order)
             value = restoration.apply(form, value)
             for kind in sorted(restoration.failed):
@@ -237,6 +249,23 @@ class StateRestorer:
         if _DEFINITIONS + name in self._types:
             self._keep_unfit(name, tree, unknown, "")
         return value
+
+
+def _is_instance(value: Any, hint: Any) -> bool:
+    """Return whether a value and its elements have the classes that an annotation names, or subclasses of them."""
+    kind, args = get_origin(hint) or hint, [arg for arg in get_args(hint) if arg is not ...]
+    if kind is Union:
+        return any(_is_instance(value, arg) for arg in args)
+    try:
+        if not isinstance(value, float | int if kind is float else kind):
+            return False
+    except TypeError:  # it names no class, as with `Any`, a `Literal` or a `TypedDict`
+        return True
+    if isinstance(value, dict):
+        return all(all(map(_is_instance, item, args, strict=False)) for item in value.items())
+    return not isinstance(value, list | tuple | set | frozenset) or all(
+        map(_is_instance, value, cycle(args), strict=False)
+    )
 
 
 def _is_plain_form(value: Any, tree: Any) -> bool:

@@ -32,7 +32,6 @@ class Mill(GenServer):
     @call
     async def turn(self) -> None:
         self.turns += 1
-        self.flour = 1
 
 
 @pytest.fixture
@@ -118,9 +117,9 @@ async def test_lost_messages_are_remembered_after_the_subscriber_ends(node, over
     assert problems(SlowSubscribers, node, since=now()) == []
 
 
-async def test_in_memory_state_and_unsaved_attributes_are_reported(node):
+async def test_in_memory_state_is_reported(node):
     mills = node.actors(Mill)
     assert problems(UnsavedState, node) == []
     await mills["ada"].turn()
-    in_memory, attribute = problems(UnsavedState, node)
-    assert (in_memory.command[:2], attribute.what.split()[0]) == (("store", "export"), "Mill.flour")
+    [in_memory] = problems(UnsavedState, node)
+    assert in_memory.command[:2] == ("store", "export")

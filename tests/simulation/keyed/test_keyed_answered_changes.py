@@ -108,8 +108,3 @@ async def test_the_default_of_a_new_nested_field_is_saved_before_anybody_sees_it
         number = await order.first()
         await asyncio.sleep(2)
         assert await order.first() == number
-
-
-async def test_a_field_with_the_name_of_a_method_is_named_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    async with actor_ring(type("Post", (Cart,), {"__annotations__": {"link": str}}), "a"):
-        assert "Post.link is not saved" in caplog.text

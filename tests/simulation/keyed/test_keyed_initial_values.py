@@ -1,6 +1,7 @@
 """What `__init__` has chosen survives unloading, and reading a key with blank fields stores nothing."""
 
 import asyncio
+from copy import copy
 from dataclasses import dataclass, field
 from decimal import Decimal
 
@@ -30,8 +31,10 @@ class Reader(GenServer):
 
 def choosing(choice):
     class Chooser(Reader):
+        value: object
+
         def __init__(self):
-            self.value = choice[0]
+            self.value = copy(choice[0])
 
     return Chooser
 

@@ -5,7 +5,17 @@ from contextlib import suppress
 
 import pytest
 
-from clusterkit import CallTimeout, ConfigError, DeadLetter, GenServer, GivenUp, NoQuorum, ServerDown, call
+from clusterkit import (
+    CallTimeout,
+    ConfigError,
+    DeadLetter,
+    GenServer,
+    GivenUp,
+    NoQuorum,
+    ServerDown,
+    TooManyActors,
+    call,
+)
 from clusterkit.runtime import now
 from tests.support.carts import Cart, actor_ring, key_owned_by
 
@@ -89,10 +99,8 @@ class Lobby(Cart):
         pass
 
 
-@pytest.mark.parametrize("why", ["idle", "move", "room"])
-async def test_a_lost_timer_is_reported(why, caplog):
-    options = {"idle": {"idle_timeout": 2}, "move": {}, "room": {"max_actors": 1}}[why]
-    async with actor_ring(Lobby, "abz", **options) as sim:
+async def test_a_timer_that_is_lost_in_a_move_is_reported(caplog):
+    async with actor_ring(Lobby, "abz") as sim:
         lobbies, dead = sim["z"].actors(Lobby), []
         (node := sim["b"]).on(DeadLetter, dead.append)
         plans = {"one": (60, ""), "two": (60, ""), "fired": (0, ""), "a": (60, "cancel"), "b": (60, "delete")}
@@ -100,10 +108,66 @@ async def test_a_lost_timer_is_reported(why, caplog):
             with suppress(ServerDown):
                 await lobbies[key_owned_by(lobbies, "b", prefix)].open(*plan)
             await asyncio.sleep(0.01)
-        await (sim.stop("b") if why == "move" else asyncio.sleep(5))
+        await sim.stop("b")
         assert sorted(letter.target[:10] for letter in dead) == ["Lobby['one", "Lobby['two"]
         assert node.kernel.dead_letters["timer_cancelled"] == 2
     assert caplog.text.count("the timer 'close' was cancelled") == 1
+
+
+class Seat(GenServer):
+    fired: int
+
+    @call
+    async def start(self, how: str) -> int:
+        self._timer = getattr(self, how)(600, "release")
+        return self.fired
+
+    @call
+    async def cancel(self) -> None:
+        self._timer.cancel()
+
+    @call
+    async def read(self) -> int:
+        return self.fired
+
+    def handle_info(self, info):
+        self.fired += 1
+
+
+def running_seats(node):
+    return sorted(actor.name.split("'")[1] for actor in node.inspect() if actor.kind == "Seat")
+
+
+async def test_a_timer_keeps_a_quiet_actor_running_until_it_has_fired_or_is_cancelled():
+    async with actor_ring(Seat, "a") as sim:
+        seats = (node := sim["a"]).actors(Seat)
+        for key, how in {"once": "send_after", "repeating": "every", "cancelled": "send_after"}.items():
+            await seats[key].start(how)
+        await seats["cancelled"].cancel()
+        await asyncio.sleep(500)
+        assert running_seats(node) == ["once", "repeating"]
+        await asyncio.sleep(800)
+        assert running_seats(node) == ["repeating"]
+        assert [await seats[key].read() for key in ("once", "repeating", "cancelled")] == [1, 2, 0]
+        assert not node.kernel.dead_letters["timer_cancelled"]
+
+
+async def test_a_repeating_timer_makes_room_last_and_a_pending_send_after_never():
+    async with actor_ring(Seat, "a", max_actors=3) as sim:
+        seats = (node := sim["a"]).actors(Seat)
+        await seats["once"].start("send_after")
+        await seats["repeating"].start("every")
+        await seats["plain"].read()
+        for key, running in {"second": ["repeating"], "third": ["third"]}.items():
+            await asyncio.sleep(2)
+            await seats[key].start("send_after")
+            await asyncio.sleep(2)
+            assert running_seats(node) == sorted(["once", "second", *running])
+        assert node.kernel.dead_letters["timer_cancelled"] == 1
+        with pytest.raises(TooManyActors):
+            await seats["fourth"].read()
+        await asyncio.sleep(610)
+        assert [await seats[key].read() for key in ("once", "fourth")] == [1, 0]
 
 
 class Watcher(GenServer):

@@ -428,6 +428,9 @@ class WithField(Reader):
     save_state: bool
 
     async def init(self):
+        self.continue_with(None)
+
+    def handle_continue(self, _):
         self.save_state = not self.save_state
 
 

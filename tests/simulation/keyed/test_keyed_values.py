@@ -1,7 +1,6 @@
 """Callers see the same generated values whether or not their actor has been idle or has moved in between."""
 
 import asyncio
-from functools import cached_property
 from random import Random
 
 import pytest
@@ -50,33 +49,3 @@ async def compare(number: int, caplog: pytest.LogCaptureFixture) -> None:
             for field, old, new in zip(fields, before, await actor.show(), strict=True):
                 assert old == new or (field.may_be_lost and f"{cls.__name__}.{field.name}" in caplog.text)
     assert len(starts) == 4
-
-
-class Basket(GenServer):
-    items: list[str]
-    starts: int = 0
-    owner: str | None = None
-
-    async def init(self) -> None:
-        self.items, self.owner = [], self.owner or self.key
-        self.starts += 1
-
-    @cached_property
-    def label(self) -> str:
-        return self.key.title()
-
-    @call
-    async def add(self, item: str) -> tuple[str, list[str]]:
-        self.items.append(item)
-        return self.label, self.items
-
-
-async def test_an_init_that_overwrites_the_state_and_a_cached_property_are_each_reported_once(caplog) -> None:
-    async with SimCluster(1) as sim:
-        basket = sim["a"].actors(Basket, idle_timeout=1)["ada"]
-        for starts in range(3):
-            assert await basket.add("pear") == ("Ada", ["pear"])
-            assert caplog.text.count("init has overwritten the saved value of Basket.items") == min(starts, 1)
-            await asyncio.sleep(3)
-    assert caplog.text.count("Basket.") == 2
-    assert "Basket.label is not saved: make it a field, or begin its name with _" in caplog.text

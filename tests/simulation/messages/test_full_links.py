@@ -1,6 +1,7 @@
 """Bulk traffic on a narrow link starves nothing, changes no order, and is reported if it backs the link up."""
 
 import asyncio
+from typing import ClassVar
 
 import pytest
 
@@ -18,7 +19,7 @@ def pair(**settings):
 
 
 class Notes(GenServer):
-    seen = []  # noqa: RUF012 - shared with the test
+    seen: ClassVar = []
 
     @cast
     async def add(self, data: bytes) -> None:

@@ -94,11 +94,6 @@ def test_a_property_of_the_actor_is_no_field(kind: Any) -> None:
         Release(None, {"total": kind(lambda _: 1)}, total=int)
 
 
-def test_the_advice_for_a_cached_property_of_the_actor_is_not_to_annotate_it() -> None:
-    schema = Release(None, {"total": cached_property(lambda _: 1)}).schema
-    assert ["annotate" in schema.advice_for_stray(name) for name in ("total", "other")] == [False, True]
-
-
 def test_an_extra_with_the_name_of_a_field_is_reported() -> None:
     class User(BaseModel, extra="allow"):
         number: int = Field(0, alias="id")

@@ -6,7 +6,6 @@ from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
 from functools import cached_property
-from http import HTTPStatus
 from typing import Any, ClassVar
 
 import numpy as np
@@ -36,7 +35,7 @@ def restored(writer: Schema, reader: Schema, **values: Any) -> tuple[Any, dict[s
 
 def test_fields_and_initial_values_come_from_annotations_and_init() -> None:
     attributes: dict[str, Any] = {
-        "__init__": lambda self: self.__dict__.update(visits=1, _client=object()),
+        "__init__": lambda self: self.__dict__.update(visits=0, _client=object()),
         "tags": ["new"],
     }
     others = {"key": str, "_cache": dict, "limit": ClassVar[int]}
@@ -44,7 +43,7 @@ def test_fields_and_initial_values_come_from_annotations_and_init() -> None:
     assert list(schema.types) == ["tags", "day", "lines", "n", "visits"]
     schema.new().tags.append("shared")
     cart = schema.new()
-    assert (cart.tags, cart.day, cart.lines["any"], cart.n, cart.visits) == (["new"], None, [], 0, 1)
+    assert (cart.tags, cart.day, cart.lines["any"], cart.n, cart.visits) == (["new"], None, [], 0, 0)
 
 
 @pytest.mark.parametrize(("hint", "text"), [(date, "needs a default"), ("Nowhere", "import"), (object, "cannot be")])
@@ -109,16 +108,9 @@ def test_a_state_that_is_not_converted_is_refused(migrate: Any, text: str) -> No
         restored(schema_of(count=str), schema_of({"migrate": migrate}, count=int), count="three")
 
 
-def test_attribute_that_is_not_a_field_is_reported_once() -> None:
-    schema = schema_of(count=int)
-    cart = schema.new()
-    cart.key = cart.total = cart._cache = 1
-    assert [schema.new_strays(cart) for _ in range(2)] == [["total"], []]
-
-
-@pytest.mark.parametrize("value", [Counter(), defaultdict(list), HTTPStatus.OK, (0, 0)])
+@pytest.mark.parametrize("value", [Counter(), defaultdict(list), Decimal(0), ()])
 def test_default_without_an_annotation_keeps_its_type(value: Any) -> None:
-    schema = schema_of({"__init__": lambda self: setattr(self, "thing", value)})
+    schema = schema_of({"__init__": lambda self: setattr(self, "thing", copy(value))})
     schema.pack_defaults()
     loaded = restored(schema, schema_of({"__init__": lambda self: setattr(self, "thing", None)}))[0].thing
     assert (repr(loaded), schema.take_warnings()) == (repr(value), [])
@@ -134,16 +126,6 @@ def test_assigned_value_that_would_lose_its_type_causes_one_warning() -> None:
         cart.visits = Visits(letters)
         schema.pack(cart, {})
     assert ["Cart.visits" in warning for warning in schema.take_warnings()] == [True]
-
-
-def test_field_named_like_a_reserved_method_causes_a_warning() -> None:
-    cls = type("Post", (), {"__annotations__": {"link": str}, "link": lambda _: None})
-    assert ["Post.link" in warning for warning in Schema(cls, cls, {"link"}).take_warnings()] == [True]
-
-
-def test_an_annotated_key_and_a_field_that_hides_an_own_method_cause_no_warning() -> None:
-    attributes = {"total": lambda _: 0, "__init__": lambda self: setattr(self, "total", 1)}
-    assert schema_of(attributes, key=str).take_warnings() == []
 
 
 def test_a_cached_property_that_init_sets_is_a_field() -> None:

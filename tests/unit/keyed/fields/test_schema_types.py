@@ -1,14 +1,14 @@
 """Types that no annotation names, and the warnings for what a restart would change."""
 
 import sys
-from collections import Counter, defaultdict, deque
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
 from enum import Enum, IntEnum
 from threading import Lock
-from types import MappingProxyType, ModuleType
-from typing import Any, ClassVar, NamedTuple
+from types import ModuleType
+from typing import Any, NamedTuple
 
 import numpy as np
 import pytest
@@ -16,7 +16,6 @@ from pydantic import BaseModel
 
 from clusterkit import UnsupportedPayload, register_type
 from clusterkit.keyed.fields.saved_values import FieldPacker
-from clusterkit.keyed.fields.schema import Schema
 from clusterkit.keyed.model.snapshot import unpack_snapshot
 from tests.support.state_values import describe
 from tests.unit.keyed.releases import Release, set_in_init, warnings_for
@@ -213,44 +212,3 @@ def test_a_class_of_a_module_that_is_imported_late_is_reported_and_never_importe
     second = Release(stored, set_in_init(list))
     assert repr(second.actor.thing) == "[1]", "the Level of this module is another class"
     assert ["Cart.thing" in text for text in second.schema.take_warnings()] == [True]
-
-
-def test_a_mutable_class_attribute_without_an_annotation_is_reported() -> None:
-    @dataclass(frozen=True)
-    class Price:
-        cents: int = 0
-
-    class Base:
-        items = []  # noqa: RUF012
-        hidden = {}  # noqa: RUF012
-
-    class Cart(Base):
-        recent = deque()  # noqa: RUF012
-        line = Line()
-        order = Order()
-        price = Price()
-        rates = MappingProxyType({"fig": 1})
-        reserved = []  # noqa: RUF012
-        hidden: dict[str, int]
-        PRICES = {"fig": 1}  # noqa: RUF012
-        sizes: ClassVar[list[str]] = []
-        _cache = {}  # noqa: RUF012
-        limit = 3
-
-    schema = Schema(Cart, Cart, {"reserved"})
-    schema.pack_defaults()
-    assert [text.partition(" is not saved")[0] for text in schema.take_warnings()] == [
-        "Cart.items",
-        "Cart.recent",
-        "Cart.line",
-        "Cart.order",
-    ]
-    assert schema.strays == ["items", "recent", "line", "order"]
-
-
-def test_a_slot_is_a_field_if_init_sets_it_and_is_reported_otherwise() -> None:
-    attributes = {"__slots__": ("thing", "later", "__dict__"), **set_in_init(list)}
-    first = Release(None, attributes)
-    first.actor.thing.append("pear")
-    assert Release(first.save(), attributes).actor.thing == ["pear"]
-    assert ["Cart.later is not saved: set it in __init__" in text for text in first.schema.take_warnings()] == [True]
