@@ -26,6 +26,8 @@ from clusterkit.locks.registers import HOME, prefix_of
 from clusterkit.locks.session import Ticket
 from clusterkit.runtime import in_batches
 
+_MAX_GAP = 1_000  # tokens; a larger gap is old, and says nothing about how fast a register runs
+
 
 async def enter_both(
     client: LockClient, keys: list[str], size: int, deadline: float, *, once: bool, is_election: bool, shared: bool
@@ -49,7 +51,8 @@ async def enter_both(
 
         # If the own register was ahead, the release raises the home's. The lead is for an own one that keeps running.
         if inner.token > outer.token:
-            outer.floor, skip = max(outer.floor, inner.token), 2 * skip
+            outer.floor = max(outer.floor, inner.token)
+            skip = 2 * (skip + min(inner.token - outer.token, _MAX_GAP))
         await client.leave(inner)
     return None
 
