@@ -88,7 +88,7 @@ def test_the_decorator_comes_before_a_base_class_and_that_before_the_defaults():
         found = job_type(shared_task(**given)(lambda: None)).options
         return found.timeout, found.soft_timeout, found.process, found.requeue, found.policy.keep
 
-    assert options() == (None, 0, False, True, 86_400)
+    assert options() == (None, 0, False, False, 86_400)
     configure(task_defaults={"time_limit": 300, "soft_time_limit": 60, "acks_late": False, "keep_result": 5})
     assert options() == options(time_limit=None) == (300, 60, True, False, 5)
     assert options(base=Patient) == (900, 60, True, True, 5)
