@@ -12,7 +12,7 @@ from functools import partial
 
 import pytest
 
-from clusterkit import ConfigError, FailJob, Fence, Node, RetryJob, current_job, hooks, job
+from clusterkit import ConfigError, FailJob, Fence, Node, RetryJob, UsageError, current_job, hooks, job
 from clusterkit.system.logs import PROCESS_WARNINGS
 from clusterkit.web import lifespan
 from tests.conftest import eventually
@@ -296,43 +296,39 @@ def in_pool(wrap=lambda function: function):
         return {call.result() for call in [pool.submit(wrap(lambda: current_job().id)) for _ in range(4)]}
 
 
-def warnings_in(caplog):
-    return [message for message in caplog.messages if "stand-in" in message]
-
-
 @pytest.mark.parametrize("place", PLACES)
-async def test_a_thread_of_a_job_has_the_job_or_warns_once(node, place, caplog):
+async def test_a_thread_of_a_job_has_the_job_or_gets_no_id_and_no_steps(node, place):
     def script():
         assert in_pool(lambda function: partial(contextvars.copy_context().run, function)) == {current_job().id}
-        assert in_pool() == {""}
+        with pytest.raises(UsageError, match="copy_context"):
+            in_pool()
+        with ThreadPoolExecutor() as pool:
+            assert isinstance(pool.submit(lambda: current_job().step("pay", int)).exception(), UsageError)
+            assert pool.submit(lambda: current_job(warn=False).id).result() == ""
+            assert pool.submit(lambda: current_job().progress(1)).exception() is None
         yield asyncio.sleep(0) if place == "loop" else None
 
     assert (await finished(node, make_job(place, script))).state == "done"
-    await eventually(lambda: warnings_in(caplog))
-    [warning] = warnings_in(caplog)
-    assert __file__ in warning
 
 
-async def test_a_thread_that_outlives_its_job_warns_and_a_direct_call_does_not(node, caplog):
-    started, release, go_on = asyncio.Event(), asyncio.Event(), threading.Event()
-    late = threading.Thread(target=lambda: go_on.wait(WAIT) and current_job())
+async def test_a_thread_that_outlives_its_job_gets_no_id_and_a_direct_call_does(node):
+    started, release = asyncio.Event(), asyncio.Event()
 
     @job
     async def task():
-        late.start()
+        late.submit(int)
         started.set()
         await release.wait()
 
-    node.jobs.work(task)
-    handle = await node.jobs.enqueue(task)
-    await started.wait()
-    assert current_job().attempt == 0
-    release.set()
-    await handle.result(WAIT)
-    assert (in_pool(), warnings_in(caplog)) == ({""}, [])
-    go_on.set()
-    late.join()
-    assert len(warnings_in(caplog)) == 1
+    with ThreadPoolExecutor(1) as late:
+        node.jobs.work(task)
+        handle = await node.jobs.enqueue(task)
+        await started.wait()
+        assert (current_job().attempt, current_job().id) == (0, "")
+        release.set()
+        await handle.result(WAIT)
+        assert in_pool() == {""}
+        assert isinstance(late.submit(lambda: current_job().id).exception(), UsageError)
 
 
 def test_an_adapter_that_cannot_report_a_failure_is_logged(monkeypatch, caplog):
