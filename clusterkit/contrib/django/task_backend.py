@@ -190,7 +190,7 @@ class TaskBackend(BaseTaskBackend):
         def committed(ids: list[str]) -> None:
             task_enqueued.send(type(self), task_result=ready(ids[0]))
 
-        request = Request(job_type(function), [(call, {})], options, self.alias)
+        request = Request(job_type(function), [(call, {})], options)
         [added] = enqueue_blocking(self._access.reach(), request, committed)
         result = ready(added.id)
         if added.is_duplicate:

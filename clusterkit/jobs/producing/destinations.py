@@ -147,7 +147,7 @@ class AfterDjangoCommit(Transactional):
 
     async def flush(self) -> None:
         """Have Django store the jobs after the commit."""
-        django.after_commits(self._store)
+        django.after_commits(self._store, self._ids())
 
     def _store(self) -> None:
         try:
@@ -197,7 +197,9 @@ class ToDjangoOutbox(Transactional):
             earlier = (one.row_ids for one in callbacks if isinstance(one, _Commit) and one.sender is sender)
             row_ids = next(earlier, [])
             row_ids += [row.id for rows in pages for row in rows]
-            django.on_commit(connection, _Commit(sender, alias, row_ids, partial(self._on_commit, self._ids())))
+            ids = self._ids()
+            commit = _Commit(sender, alias, row_ids, partial(self._on_commit, ids))
+            django.on_commit(connection, commit, lambda job_id: job_id in ids and django.is_in_atomic(connection))
         else:  # Django does not report a manual commit
             sender.committed(alias)
             self._on_commit(self._ids())

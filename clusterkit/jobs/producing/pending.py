@@ -1,9 +1,9 @@
 """The handle of a job that depends on a transaction, and so enters the store later or never."""
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from clusterkit.core.checks import Duration
 from clusterkit.errors import UnknownJob
@@ -11,6 +11,7 @@ from clusterkit.jobs.declaring.definition import check_stored_seconds
 from clusterkit.jobs.model.info import JobInfo
 from clusterkit.jobs.model.records import TENTATIVE, JobRecord
 from clusterkit.jobs.producing.handle import JobHandle
+from clusterkit.jobs.transactions.django import check_committed
 from clusterkit.runtime import now
 
 R_co = TypeVar("R_co", covariant=True)
@@ -23,9 +24,14 @@ _CAUSES = "its transaction is still open or was rolled back, no worker has taken
 class PendingHandle(JobHandle[R_co]):
     """A `JobHandle` whose methods first wait for the job to arrive."""
 
-    __slots__ = ()
+    __slots__ = ("_connections",)
+
+    def __init__(self, connections: Sequence[Any], *args: Any) -> None:
+        super().__init__(*args)
+        self._connections = connections  # see `Added.connections`
 
     async def _arrives(self, timeout: float) -> bool:
+        check_committed(self.id, self._connections)
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout), aclosing(self._watches.follow(self.id, wants_all=True)) as records:
                 async for record in records:

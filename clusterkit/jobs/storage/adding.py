@@ -6,7 +6,7 @@ For a unique job, `clusterkit.jobs.model.uniqueness.next_step` decides, and `Add
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from clusterkit.errors import ClusterError, Conflict, ValueUnreadable
 from clusterkit.jobs.model import uniqueness
@@ -28,6 +28,8 @@ class Added(NamedTuple):
     is_duplicate: bool
     is_pending: bool = False
     """Whether the job depends on a transaction, and so enters the store later or never."""
+    connections: Sequence[Any] = ()
+    """The connections of Django that an async caller has in a transaction. They belong to another thread."""
 
 
 class _Key(NamedTuple):

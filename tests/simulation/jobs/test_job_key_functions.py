@@ -14,7 +14,7 @@ class SynchronousOnlyOperation(Exception):
     """Named like the error with which Django's ORM refuses an event loop."""
 
 
-async def test_enqueue_warns_once_of_each_option_that_it_takes_from_the_fields_of_a_job(caplog):
+async def test_enqueue_refuses_an_option_that_could_be_one_of_the_fields_of_a_job():
     @job
     async def update(**fields: object) -> list[str]:
         return sorted(fields)
@@ -30,12 +30,11 @@ async def test_enqueue_warns_once_of_each_option_that_it_takes_from_the_fields_o
         whole = await jobs.submit(update, kwargs={"priority": 1, "id": 7}, priority=2)
         assert await whole.result() == ["id", "priority"]
         assert await (await jobs.enqueue(update, unique=1, expires=2)).result() == ["expires", "unique"]
-        assert caplog.messages == []
-        for job_id in "ab":
-            assert await (await jobs.enqueue(update, title="", priority=1, id=job_id)).result() == ["title"]
-    assert len(caplog.messages) == 2
-    for option, message in zip(("id=", "priority="), caplog.messages, strict=True):
-        assert all(word in message for word in (option, "**fields", "submit"))
+        for option, value in {"id": "a", "delay": 1, "at": None, "priority": 1}.items():
+            with pytest.raises(TypeError, match=rf"{option}=.*\*\*fields.*submit"):
+                await jobs.enqueue(update, title="", **{option: value})
+        assert len([info async for info in jobs.list(update)]) == 2
+        assert await (await jobs.enqueue("update", title="", id="by name")).result() == ["title"]
 
 
 @pytest.mark.parametrize("option", ["unique_key", "concurrency_key"])
