@@ -17,6 +17,7 @@ class JobOptions(TypedDict, total=False):
     prefix: str
     changes: dict[str, Any]
     forget_failures: bool | list[str]
+    accept_arguments: bool
 
 
 class CountsRow(TypedDict):

@@ -144,8 +144,7 @@ class Invocation(NamedTuple):
         if self.kind.options.key_limit and not (self.record.key or self.record.has_no_key):  # its key is unknown
             refusal = partial(transitions.refuse, fingerprint=self.kind.fingerprint, error=self.record.error)
             return Outcome(refusal, ClusterError(self.record.error))
-        self.job._arguments = args, kwargs  # noqa: SLF001 - hidden from programs
-        self.job._room = self.max_payload - len(self.record.args) - len(self.record.kwargs)  # noqa: SLF001 - likewise
+        self.job._room = self.max_payload - len(self.record.args) - len(self.record.kwargs)  # noqa: SLF001 - hidden
         if self.kind.options.rate[0] and not self.observer.calling():
             raise asyncio.CancelledError  # the attempt is over, and has given back its place in the limit
         return partial(self.kind.function, *args, **kwargs)

@@ -7,6 +7,9 @@ the function has learned from a call is stored before anything follows from it:
 - The end of a wait and the cancellation of a step are stored before the next new step or wait begins, and before the
   job is suspended. If the worker dies earlier, nothing has depended on them.
 
+A run *diverges* if a call does not fit its stored step, as with other arguments. The run is then over, and the job
+fails, whatever its function catches.
+
 Each call is written once, as a coroutine. In a thread without an event loop that coroutine blocks wherever it would
 await, so it never yields: that is the blocking form.
 
@@ -16,20 +19,22 @@ A job waits by ending its attempt. An ``async`` function is cancelled for that, 
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from contextvars import copy_context
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from clusterkit.core.foreign_errors import name_of
 from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs.declaring.control import FailJob, SoftTimeout
-from clusterkit.jobs.model.history import End, Overview, Step
+from clusterkit.jobs.model.history import Blame, End, Overview, Step
 from clusterkit.jobs.model.step_order import QUIET, StepOrder
 from clusterkit.jobs.running.blame import Failures
 from clusterkit.jobs.running.branches import Branches
 from clusterkit.jobs.running.same_call import Description, Work
+from clusterkit.jobs.running.step_arguments import arguments_of, check_same, digests_of, repeat_changes
 from clusterkit.jobs.running.step_failures import Packer, summary_of, unpack_failure
 from clusterkit.jobs.running.step_results import Results, failing_job
 from clusterkit.jobs.running.waits import Children, Sleep
@@ -47,6 +52,10 @@ _TICK, _LONGEST_TICK = 0.005, 0.5  # seconds between two looks whether steps are
 
 class Suspended(BaseException):
     """Leaves the function of a job that has begun to wait. The job waits even if the function catches it."""
+
+
+class Diverged(BaseException):
+    """Leaves the function of a job that does not fit its stored steps. The job fails even if the function catches it."""
 
 
 class Link(Protocol):
@@ -82,6 +91,12 @@ class Call:
     pause: float
     work: Work
     begun: Description | None = None
+    arguments: Sequence[Any] = ()
+
+    def note_changes(self) -> None:
+        """Note in `step` whether the arguments have changed since the call was made."""
+        if (digests := digests_of(self.arguments)) != self.step.arguments:
+            self.step = self.step._replace(changed=digests)
 
 
 class Run:
@@ -89,8 +104,7 @@ class Run:
 
     def __init__(self, owner: Owner, link: Link, began: float) -> None:
         self.is_suspended = False
-        self.warnings: set[str] = set()
-        """The warnings for the worker to log when the function has ended."""
+        self._divergence: FailJob | None = None
         self._owner, self._link = owner, link
         self._began = self._returned_at = began
         self._branches = Branches(self._suspend)
@@ -117,7 +131,8 @@ class Run:
 
     @property
     def _is_over(self) -> bool:
-        return self._owner.is_cancelled or self._owner._has_ended or self.is_suspended  # noqa: SLF001 - see `Owner`
+        has_ended = self._owner.is_cancelled or self._owner._has_ended  # noqa: SLF001 - see `Owner`
+        return has_ended or self.is_suspended or self._divergence is not None
 
     @property
     def _is_reacting(self) -> bool:
@@ -132,8 +147,9 @@ class Run:
         This cannot wait until the call is awaited, because the task that awaits the call may start later.
         """
         pause = 0.0 if self._is_reacting else wall_time() - self._began
-        begun = self._failures.begin(key, work)
-        return Call(key, step, is_nested, not is_nested and self._branches.open(), pause, work, begun)
+        begun, arguments = self._failures.begin(key, work), arguments_of(work)
+        step = step._replace(arguments=digests_of(arguments))
+        return Call(key, step, is_nested, not is_nested and self._branches.open(), pause, work, begun, arguments)
 
     async def take(self, call: Call, perform: Callable[[Call], Awaitable[R]]) -> R:
         """Return the result of ``perform(call)``, and then remove ``call`` from the calls that are under way.
@@ -178,17 +194,25 @@ class Run:
 
     async def _find(self, call: Call) -> tuple[Step | None, bool]:
         """Return the stored step of a call, and whether the worker is stopping."""
-        branches, step = self._branches, call.step
+        branches = self._branches
         if self._overview is None:
             await self._open(call)
         if call.takes_turns:
             branches.order.begin(call.key)
         stored, is_stopping = await self.ask("find", call.key)
-        if stored is not None and stored.kind != step.kind:
-            raise FailJob(f"step {step.name!r} was stored by run.{stored.kind}, not by run.{step.kind}: rename it")
+        if stored is not None:
+            self._require(check_same, stored, call.step)
         if stored is not None and (stored.position or stored.is_ordered):
             branches.is_ordered = True
         return stored, is_stopping
+
+    def _require(self, replay: Callable[..., R], *args: Any) -> R:
+        """Return ``replay(*args)``, which uses a stored step. If that raises `FailJob`, the run diverges."""
+        try:
+            return replay(*args)
+        except FailJob as error:
+            self._divergence = self._divergence or error
+            raise Diverged(str(error)) from None
 
     async def _turn(self, call: Call) -> None:
         """Wait until a call that has ended may return.
@@ -255,6 +279,7 @@ class Run:
                 if is_stopping and not call.is_nested:
                     await self._leave(call, None)
                 stored = await self._perform(call, results, invoke)
+                self._require(check_same, stored, call.step)  # another attempt may have been first
             await self._turn(call)
         except asyncio.CancelledError as error:
             # Only a cancellation by the function itself, such as a timeout, is part of the job's history.
@@ -262,11 +287,18 @@ class Run:
                 self._failures.add(call.key, call.work, call.begun, error)
                 if is_new:
                     self._note_cancellation(call)
+                elif stored is not None:
+                    self._require(
+                        repeat_changes, stored, call.arguments, partial(results.unpack, stored.result, stored)
+                    )
             raise
 
+        unpack = partial(results.unpack, stored.result, stored)
+        if stored.changed != call.step.changed:  # this run has skipped a step that changes its arguments
+            self._require(repeat_changes, stored, call.arguments, unpack)
         if stored.error:
             raise self._failure(call, unpack_failure(stored.exception))
-        return results.unpack(stored.result, stored)
+        return self._require(unpack)
 
     def _note_cancellation(self, call: Call) -> None:
         is_ordered = call.takes_turns and self._branches.is_ordered
@@ -299,7 +331,10 @@ class Run:
                 raise asyncio.CancelledError
 
             try:
-                result = await invoke()
+                try:
+                    result = await invoke()
+                finally:
+                    call.note_changes()
                 with failing_job(problem):
                     return await self._store(call, results.pack(result, call.step, self.max_payload()))
             except Exception as error:
@@ -340,7 +375,7 @@ class Run:
             raise
         if end is None or end.error:
             raise self._failure(call, end.error if end and end.error else unpack_failure(stored.exception))
-        return awaited.result(stored, end)
+        return self._require(awaited.result, stored, end)
 
     def max_payload(self) -> int:
         """Return how many bytes one stored value may have. That is known once a step or a wait has begun."""
@@ -425,7 +460,7 @@ class Run:
     async def finish(self, error: BaseException | None) -> None:
         """End the run when the job's function has ended, and store what a later run needs.
 
-        Raises `Suspended` if the job waits.
+        Raises `Suspended` if the job waits, and `FailJob` if the run has diverged.
         """
         # End the calls that still wait, and undo the cancellation with which `_suspend` has left the function.
         self._branches.close(asyncio.CancelledError)
@@ -433,11 +468,11 @@ class Run:
             self._cancelled_task.uncancel()
 
         # After a wait or a failure the function may run again, and must then find all that this run has learned.
+        if self._divergence is not None:
+            error, self.is_suspended = self._divergence, False
         try:
             if self._owner.is_cancelled or not (self.is_suspended or isinstance(error, Exception | None)):
                 return
-            for text in sorted(self.warnings):
-                await self.ask("warn", text)
             if (self.is_suspended or error is not None) and running_loop():
                 await self._let_steps_finish()
             if self.is_suspended or error is not None or any(s.slot or s.has_failed for s in self._unsaved.values()):
@@ -446,6 +481,10 @@ class Run:
             for task in list(self._tasks):
                 with suppress(RuntimeError):  # its loop is closed
                     task.get_loop().call_soon_threadsafe(task.cancel)
+
+        if self._divergence is not None:
+            await self.ask("blame", Blame(has_diverged=True))
+            raise self._divergence
 
         # `_blame` may itself suspend the job, to run a step again.
         if error is not None and self._failures and not self.is_suspended:

@@ -5,7 +5,7 @@ between the two. `clusterkit.jobs.storage.family` has the keys.
 
 Rules:
 
-- A job gets the need `HISTORY` before it gets a step in format 2.
+- A job gets the need `HISTORY` before it gets a step that `Step.needs_history`.
 - A superseded attempt may still be running. The first stored result of a step wins, and so does the first stored end of
   a wait. Only the current attempt replaces a failure.
 """
@@ -21,7 +21,6 @@ from clusterkit.errors import Conflict
 from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.history import NEVER, Blame, End, Overview, Step, overview_of, to_forget
 from clusterkit.jobs.model.records import HISTORY, JobRecord
-from clusterkit.jobs.running.step_results import warn_of_step
 from clusterkit.jobs.storage.family import Families, each, forget_failure, named_prefix
 from clusterkit.jobs.storage.inbox import Inbox, SentValue, address_of
 from clusterkit.jobs.storage.table import JobTable
@@ -95,7 +94,7 @@ class StepStore:
             raise asyncio.CancelledError
 
     async def _mark(self) -> None:
-        """Add `HISTORY` to the job's needs, before a step is stored in format 2."""
+        """Add `HISTORY` to the job's needs, before a step that needs it is stored."""
         async with self._marking:
             if not self._needs_history:
                 await self._amend(partial(transitions.require, feature=HISTORY))
@@ -272,10 +271,6 @@ class StepStore:
             words = await Waking(self._table).words_for(self._job.generation, record.token, waits)
             ending = partial(transitions.suspend, due=due, waits_for=words, waits_at=_described(waits))
         self.ending = self.ending or ending
-
-    async def warn(self, text: str) -> None:
-        """Log a warning once in the worker, however many processes run its jobs."""
-        warn_of_step(text)
 
     async def blame(self, blame: Blame) -> None:
         """Note how the exception of the function relates to the failures of its steps."""

@@ -4,13 +4,14 @@ import asyncio
 from contextlib import suppress
 from itertools import cycle
 
-from clusterkit import ClusterError, Config, NoQuorum, current_job, errors, job
+from clusterkit import ClusterError, Config, JobFailed, NoQuorum, current_job, errors, job
 from clusterkit.runtime import Tasks, now
 from clusterkit.testing import SimCluster
-from tests.simulation.jobs.job_programs import LONG, LONGEST_STEP, WORLD, World, child, execute, run_straight
+from tests.simulation.jobs.job_programs import LONG, LONGEST_STEP, MAY_FAIL, WORLD, World, child, execute, run_straight
 
 CONFIG = Config(job_drain_timeout=LONGEST_STEP + 1)
 TIMEOUT = 900.0  # seconds
+REFUSED = "refused"  # in place of the result of a job that has rightly failed for the arguments of a step
 STORING = 0.5  # seconds after its end in which a step still counts as running
 
 
@@ -31,6 +32,30 @@ async def disturb(sim, faults, chance, kills):
         await sim.start("c")
         await sim.settle()  # this also runs on releases that lack `strict`
         await asyncio.sleep(3 if fault == "kill" else 0)  # its jobs run again before the next pause
+
+
+async def result_with_an_operator(sim, handle, program):
+    """Return a job's result, or `REFUSED`. The operator accepts other arguments only if they are just the time."""
+    kinds = {statement[0] for statement in program}
+    try:
+        return await handle.result(TIMEOUT)
+    except JobFailed as failure:
+        if "--accept-arguments" not in failure.error or not kinds & {"clock", *MAY_FAIL}:
+            raise
+    if kinds & MAY_FAIL:
+        return REFUSED
+    while True:
+        with suppress(NoQuorum):
+            await sim.run("a", handle.retry(accept_arguments=True))
+            return await handle.result(TIMEOUT)
+
+
+def drop_unreached(expected, happened, refused):
+    """Expect of each refused job only the beginning of its straight run, without a gap."""
+    for key in refused:
+        count = sum(effect[0] == key for effect in happened)
+        for effect in [effect for effect in expected if effect[0] == key][count:]:
+            del expected[effect]
 
 
 async def problems_of(programs, faults, chance):
@@ -59,7 +84,7 @@ async def problems_of(programs, faults, chance):
 
     async def result(handle):
         try:
-            return await handle.result(TIMEOUT)
+            return await result_with_an_operator(sim, handle, programs[handle.id])
         except (ClusterError, TimeoutError) as error:
             return repr(error)
 
@@ -71,9 +96,10 @@ async def problems_of(programs, faults, chance):
         results = await asyncio.gather(*map(result, handles))
         await outside.aclose()
     problems = {
-        key: [] if got == repr(expected[key]) else [f"{key} returned {got} instead of {expected[key]}"]
+        key: [] if got in (repr(expected[key]), REFUSED) else [f"{key} returned {got} instead of {expected[key]}"]
         for key, got in zip(programs, results, strict=True)
     }
+    drop_unreached(effects, world.effects, [key for key, got in zip(programs, results, strict=True) if got == REFUSED])
     for effect in effects | world.effects:
         if not is_allowed(world.times[effect], effects[effect], kills):
             text = f"{effect} happened {world.effects[effect]} times instead of {effects[effect]}"

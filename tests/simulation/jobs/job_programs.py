@@ -6,10 +6,12 @@ everything that it has seen. Races have one short and one long side, so their wi
 
 import asyncio
 from collections import Counter, defaultdict
+from contextlib import suppress
+from functools import partial
 from itertools import count
 
-from clusterkit import JobFailed, job
-from clusterkit.runtime import now
+from clusterkit import JobFailed, RetryJob, job
+from clusterkit.runtime import now, rng
 
 LONG = 30.0  # seconds
 LONGEST_STEP = 1.5
@@ -70,6 +72,17 @@ def generate(chance):
     return [("try", block(2), block(0)) for _ in range(3)] + [wait(0.1)]
 
 
+def generate_unsteady(chance, kind):
+    """Return a program without branches, in which a later run finds the arguments of a step changed in some way."""
+    first, last = (("step", name, chance.uniform(0, LONGEST_STEP), False) for name in ("first", "last"))
+    return [first, (kind, "unsteady", chance.choice(["sleep", "retry"])), ("sleep", "pause", 0.1, None), last]
+
+
+UNSTEADY = ["query", "children of a query", "lost change", "returned change", "clock", "other order"]
+MAY_FAIL = {"query", "children of a query", "lost change"}
+"""The kinds for which no later run can do what a straight run does. For "clock", it can with an operator's help."""
+
+
 class World:
     """What the steps and children of some jobs do. ``send(job, name, value, id)`` reaches a job."""
 
@@ -77,6 +90,7 @@ class World:
         self.effects = Counter()
         self.times = defaultdict(list)  # when each effect began
         self.tasks = []
+        self.retried = set()
         self._send = send
 
     def note(self, job_id, label):
@@ -195,7 +209,60 @@ async def _values(run, name, label, number):
     return [[await run.wait(label, str), await run.sleep(name, 0.2)] for _ in range(number)]
 
 
+async def _interrupt(run, label, how):
+    if how == "sleep":
+        await run.sleep(f"pause {label}", 0.2)
+    elif not isinstance(run, StraightRun) and (run.id, label) not in WORLD[0].retried:
+        WORLD[0].retried.add((run.id, label))
+        raise RetryJob(0.2)
+
+
+async def _query(run, name, label, how, *, as_children=False):
+    """Loop over what is still to do, and ignore all errors."""
+    for item in [item for item in (f"{label}/{n}" for n in range(3)) if not WORLD[0].effects[run.id, item]]:
+        with suppress(Exception):
+            task = run.id, item, 0.1, False
+            await (run.call(name, child, task) if as_children else run.step(name, act, *task))
+        await _interrupt(run, item, how)
+
+
+async def discount(job_id: str, label: str, order: dict[str, int], is_returned: bool) -> dict[str, int] | None:
+    order["total"] -= 10
+    await act(job_id, label, 0.1, False)
+    return order if is_returned else None
+
+
+async def _change(run, name, label, how, *, is_returned):
+    order = {"total": 100}
+    with suppress(Exception):
+        await run.step(name, discount, run.id, label, order, is_returned)
+    await _interrupt(run, label, how)
+    return await run.step("charge", act, run.id, f"charge {order['total']}", 0.1, False)
+
+
+async def act_with(job_id: str, label: str, _argument: object) -> str:
+    return await act(job_id, label, 0.1, False)
+
+
+async def _with_argument(run, name, label, how, argument):
+    result = await run.step(name, act_with, run.id, label, argument)
+    await _interrupt(run, label, how)
+    return result
+
+
+def _in_another_order():
+    """Return equal data whose dict and set have another order in each run, and an object that is not data."""
+    keys = rng(f"order at {now()}").sample(range(0, 64, 8), 8)
+    return [dict.fromkeys(keys), set(keys), object()]
+
+
 LEAVES = {
+    "query": _query,
+    "children of a query": partial(_query, as_children=True),
+    "lost change": partial(_change, is_returned=False),
+    "returned change": partial(_change, is_returned=True),
+    "clock": lambda *parts: _with_argument(*parts, now()),
+    "other order": lambda *parts: _with_argument(*parts, _in_another_order()),
     "step": lambda run, name, label, seconds, fails: run.step(name, act, run.id, label, seconds, fails),
     "sleep": lambda run, name, _label, seconds, _timeout: run.sleep(name, seconds),
     "call": lambda run, name, label, seconds, timeout: (run.with_(timeout=timeout) if timeout else run).call(

@@ -1,6 +1,7 @@
 """The law of steps: a job's result and effects are those of one straight run, through waits, late runs and graceful stops.
 
-A kill may repeat only the steps that were running. `tests.simulation.jobs.job_programs` has the programs and the model.
+A job whose steps get other arguments in a later run may fail instead, before it has any further effect. A kill may
+repeat only the steps that were running. `tests.simulation.jobs.job_programs` has the programs and the model.
 """
 
 import asyncio
@@ -11,12 +12,14 @@ import pytest
 from clusterkit.jobs.member import Jobs
 from clusterkit.jobs.model import history
 from clusterkit.jobs.model.step_order import StepOrder
+from clusterkit.jobs.running import run, step_arguments
 from clusterkit.jobs.running.run import Run
+from clusterkit.jobs.storage.family import Families
 from clusterkit.jobs.working import step_store
 from clusterkit.runtime import rng
 from clusterkit.testing import simulate
 from tests.simulation.jobs.job_law import FAULTS, problems_of
-from tests.simulation.jobs.job_programs import generate
+from tests.simulation.jobs.job_programs import UNSTEADY, generate, generate_unsteady
 from tests.support import idle
 from tests.support.marks import long
 
@@ -25,6 +28,7 @@ async def violations(faults):
     """Run some programs. Without stops and kills one member is enough, which leaves time for more programs."""
     chance = rng("programs")
     programs = {f"job-{number}": generate(chance) for number in range(12 if faults == ["late"] else 4)}
+    programs |= {kind: generate_unsteady(rng(kind), kind) for kind in UNSTEADY}
     return [problem for problems in (await problems_of(programs, faults, chance)).values() for problem in problems]
 
 
@@ -102,6 +106,43 @@ def a_draining_worker_begins_new_steps(monkeypatch):
     return WRONG_EFFECTS
 
 
+def arguments_are_not_compared(monkeypatch):
+    monkeypatch.setattr(run, "check_same", lambda stored, step: None)
+    return "'unsteady/1') happened 0 times"
+
+
+def the_job_can_catch_its_divergence(monkeypatch):
+    monkeypatch.setattr(Run, "_require", lambda self, replay, *args: replay(*args))
+    return "'charge 100') happened 1 times"
+
+
+def a_lost_change_is_not_noticed(monkeypatch):
+    monkeypatch.setattr(run.Call, "note_changes", lambda self: None)
+    return "('lost change', 'charge 100') happened"
+
+
+def a_returned_change_is_not_repeated(monkeypatch):
+    monkeypatch.setattr(step_arguments, "_overwrite", lambda target, source: None)
+    return "returned change returned JobFailed"
+
+
+def the_order_of_a_set_counts(monkeypatch):
+    text = step_arguments._text
+    monkeypatch.setattr(
+        step_arguments, "_text", lambda value, long: text([*value] if type(value) is set else value, long)
+    )
+    return "other order returned JobFailed"
+
+
+def accepted_steps_run_again(monkeypatch):
+    async def delete_steps(self, job_id):
+        for key in await self.stored_steps((await self._table.read(job_id)).record.generation):
+            await self._store.delete(key)
+
+    monkeypatch.setattr(Families, "accept_arguments", delete_steps)
+    return "('clock', 'first') happened 2 times"
+
+
 @pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
@@ -110,6 +151,12 @@ def a_draining_worker_begins_new_steps(monkeypatch):
         failed_steps_run_again,
         waits_end_in_the_wrong_order,
         a_late_run_ends_all_waits_at_once,
+        arguments_are_not_compared,
+        the_job_can_catch_its_divergence,
+        a_lost_change_is_not_noticed,
+        long(a_returned_change_is_not_repeated),
+        long(the_order_of_a_set_counts),
+        long(accepted_steps_run_again),
         long(a_draining_worker_begins_new_steps),
         long(cancelled_steps_run_again),
         long(the_stored_order_is_ignored),

@@ -102,22 +102,23 @@ async def test_step_sleep_map_and_call_work_with_one_slot_and_no_retries():
 
 
 async def test_steps_are_recognised_by_name_and_number():
-    calls = []
+    calls, label = [], ""
 
-    def note(text: str) -> str:
-        calls.append(text)
-        return text
+    def note() -> str:
+        calls.append(label)
+        return label
 
-    async def outer(text: str) -> str:
-        return await current_job().step("x", note, text)
+    async def outer() -> str:
+        return await current_job().step("x", note)
 
     @job
     async def changing() -> list[str]:
-        run = current_job()
+        nonlocal label
+        run, results = current_job(), []
         names = ["x", "y", "outer", "x"] if run.attempt == 1 else ["new", "outer", "x", "x", "x#2", "x"]
-        results = [
-            await run.step(n, outer if n == "outer" else note, f"{run.attempt}.{i}") for i, n in enumerate(names)
-        ]
+        for index, name in enumerate(names):
+            label = f"{run.attempt}.{index}"
+            results.append(await run.step(name, outer if name == "outer" else note))
         assert run.attempt == 2
         return results
 
@@ -194,7 +195,8 @@ async def test_a_result_that_does_not_fit_fails_the_job_at_once(first, second, p
 async def test_the_first_stored_result_wins_against_a_superseded_attempt():
     seen, release = [], asyncio.Event()
 
-    async def draw(attempt: int) -> int:
+    async def draw() -> int:
+        attempt = current_job().attempt
         while attempt == 1 and not release.is_set():
             with suppress(asyncio.CancelledError):
                 await release.wait()
@@ -203,7 +205,7 @@ async def test_the_first_stored_result_wins_against_a_superseded_attempt():
     @job(timeout=10)
     async def lottery() -> int:
         run = current_job()
-        seen.append((run.attempt, await run.step("draw", draw, run.attempt)))
+        seen.append((run.attempt, await run.step("draw", draw)))
         release.set()
         await run.sleep("later", 5)
         return seen[-1][1]
@@ -298,14 +300,18 @@ async def test_a_race_keeps_its_stored_winner_when_both_sides_have_ended(seconds
         assert await outcome(jobs, race) == expected
 
 
-async def test_the_first_list_of_items_wins():
+async def test_the_first_list_of_items_wins_once_it_is_accepted():
     @job
     async def shifting() -> list[Decimal]:
         return await current_job().map("all", double, lists.pop(0))
 
-    lists = [[1, 2], [3]]
+    lists = [[1, 2], [3], [3]]
     async with working(shifting, double) as (jobs, _):
-        assert await outcome(jobs, shifting) == [2, 4]
+        handle = await jobs.enqueue(shifting)
+        with pytest.raises(JobFailed, match="'all' was stored for other arguments"):
+            await handle.result(100)
+        await handle.retry(accept_arguments=True)
+        assert await handle.result(100) == [2, 4]
 
 
 async def test_a_failure_is_raised_in_the_parent_and_retry_resumes():
@@ -318,10 +324,13 @@ async def test_a_failure_is_raised_in_the_parent_and_retry_resumes():
             raise OSError("the printer is on fire")
         return number
 
+    def count(name: str) -> None:
+        runs[name] += 1
+
     @job(retries=1, backoff=5)
     async def whole() -> list[int]:
         run = current_job()
-        await run.step("once", runs.update, ["once"])
+        await run.step("once", count, "once")
         return await run.map("parts", part, range(3))
 
     @job(retries=0)

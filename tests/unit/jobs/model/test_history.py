@@ -31,6 +31,18 @@ def test_a_step_has_format_2_only_if_it_needs_it():
             Step.load("k", damaged)
 
 
+@pytest.mark.stored
+def test_digests_are_stored_in_format_2_but_need_no_feature():
+    stored = [2, "s", "step", 1.0, "", b"\x01", 0.0, "", "", 0, 0.0, {"arguments": "7902699b", "changed": "2c624232"}]
+    step = Step.load("k", stored)
+    assert (step.arguments, step.changed, step.needs_history, step.dump()) == ("7902699b", "2c624232", False, stored)
+
+
+def test_a_run_that_has_diverged_forgets_nothing():
+    steps = {"1/s": Step("s", "step", 3.5, error="OSError")}
+    assert (to_forget(steps, Blame()), to_forget(steps, Blame(has_diverged=True))) == (["1/s"], [])
+
+
 def test_a_failed_child_is_passed_by_a_later_wait_but_not_by_the_end_of_its_sibling():
     steps = {
         "1/a": Step("a", "call", 1.0, ended=3.0, error="JobFailed"),

@@ -3,18 +3,26 @@
 # ruff: noqa: PT027 - the project does not use pytest
 
 import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from unittest import skipIf
+from unittest.mock import patch
 
 import django
-from asgiref.sync import async_to_sync, sync_to_async
+from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
+from django.core.exceptions import PermissionDenied
 from django.core.management import call_command
 from django.core.management.base import SystemCheckError
 from django.db import connection, connections, transaction
 from django.db.models.signals import post_delete
+from django.http import HttpResponse
 from django.test import SimpleTestCase, TestCase, TransactionTestCase, modify_settings, override_settings
+from django.urls import path
 
 from clusterkit import ConfigError, Node, UsageError, current_job, job
+from clusterkit.contrib.django.outbox.models import Entry
+from clusterkit.jobs.running.step_arguments import digests_of
 from clusterkit.testing import IsolatedJobs
 from shop import tasks
 from shop.tasks import after, at_once, enqueues_another, inside, inside_other, node, undecided
@@ -24,6 +32,16 @@ needs_tasks = skipIf(django.VERSION < (6, 0), "needs Django 6")
 
 def roll_back(alias="default"):
     transaction.set_rollback(True, using=alias)
+
+
+def place_order(request, order):
+    node.jobs.enqueue(undecided, order)
+    if order == "declined":
+        raise PermissionDenied
+    return HttpResponse()
+
+
+urlpatterns = [path("<order>", place_order)]
 
 
 class OnlyDefault:
@@ -46,7 +64,7 @@ class WithQueue:
 
 class RealTransactions(WithQueue, TransactionTestCase):
     def test_only_what_is_committed_runs(self):
-        for function in (after, inside):
+        for function in (undecided, after, inside):
             node.jobs.enqueue(function, "outside")
             with transaction.atomic():
                 node.jobs.enqueue(function, "rolled back")
@@ -78,7 +96,7 @@ class RealTransactions(WithQueue, TransactionTestCase):
         for failing in ("default", "other", None):
             with transaction.atomic():
                 with transaction.atomic(using="other"):
-                    node.jobs.enqueue(after, failing)
+                    node.jobs.enqueue(undecided, failing)
                     transaction.set_rollback(failing == "other", using="other")
                 assert self.values() == []
                 transaction.set_rollback(failing == "default")
@@ -128,12 +146,15 @@ class RealTransactions(WithQueue, TransactionTestCase):
         transaction.set_autocommit(False)
         try:
             for block in (nullcontext(), transaction.atomic()):
-                with block, self.assertRaisesRegex(UsageError, "autocommit.*'default'"):
-                    node.jobs.enqueue(after, 1)
+                with block:
+                    for function in (undecided, after):
+                        with self.assertRaisesRegex(UsageError, "autocommit.*'default'"):
+                            node.jobs.enqueue(function, 1)
+                    node.jobs.enqueue(at_once, 2)
         finally:
             transaction.rollback()
             transaction.set_autocommit(True)
-        assert self.values() == []
+        assert self.values() == [2, 2]
 
     def test_savepoints_that_are_made_by_hand(self):
         for function in (after, inside):
@@ -154,6 +175,7 @@ class RealTransactions(WithQueue, TransactionTestCase):
         async def enqueue(value):
             async with Node("shop") as member:
                 await member.jobs.enqueue(after, f"after {value}")
+                await member.jobs.enqueue(undecided, f"by default {value}")
                 await member.jobs.enqueue(inside, f"inside {value}")
                 await member.jobs.submit(undecided, [f"given {value}"], connection=connection)
 
@@ -161,22 +183,78 @@ class RealTransactions(WithQueue, TransactionTestCase):
             with transaction.atomic():
                 async_to_sync(enqueue)(value)
                 transaction.set_rollback(value != "kept")
-        assert self.ran() == ["after kept", "given kept", "inside kept"]
+        assert self.ran() == ["after kept", "by default kept", "given kept", "inside kept"]
 
-    def test_the_warning_comes_once_and_only_without_a_choice(self):
-        with self.assertNoLogs("clusterkit.jobs", "WARNING"):
-            node.jobs.enqueue(undecided, 1)
-            with transaction.atomic():
-                node.jobs.enqueue(at_once, 2)
-                roll_back()
-        with self.assertLogs("clusterkit.jobs", "WARNING") as logs, transaction.atomic():
-            node.jobs.enqueue(undecided, 3)
-            node.jobs.submit(undecided, [4])
+    def test_only_a_job_that_says_so_survives_a_rollback(self):
+        with self.assertNoLogs("clusterkit.jobs", "WARNING"), transaction.atomic():
+            node.jobs.enqueue(at_once, 1)
+            node.jobs.enqueue(undecided, 2)
+            node.jobs.enqueue("by name", 3)
             roll_back()
-        [line] = logs.output
-        assert "'undecided'" in line
-        assert "enqueue_on_commit" in line
-        assert self.values() == [1, 2, 3, 4]
+        assert self.values() == [1]
+
+    @override_settings(ROOT_URLCONF=__name__)
+    def test_atomic_requests_with_wsgi_and_asgi(self):
+        with patch.dict(connections.settings["default"], ATOMIC_REQUESTS=True):
+            for get in (self.client.get, async_to_sync(self.async_client.get)):
+                assert [get(f"/{order}").status_code for order in ("declined", "paid")] == [403, 200]
+        assert self.values() == ["paid", "paid"]
+
+    def test_a_handle_cannot_be_used_inside_its_transaction_except_by_another_thread(self):
+        async def wait(function):
+            async with Node("shop") as member:
+                with self.assertRaisesRegex(UsageError, "'default' commits"):
+                    await (await member.jobs.enqueue(function, "async")).result(60)
+
+        for function in (undecided, inside):
+            with transaction.atomic():
+                async_to_sync(wait)(function)
+                roll_back()
+            with transaction.atomic():
+                handle = node.jobs.enqueue(function, 1)
+                for use in (handle.result, handle.info, handle.cancel, handle.watch().__next__):
+                    self.assertRaisesRegex(UsageError, "'default' commits", use)
+                if function is undecided:
+                    with ThreadPoolExecutor() as pool:
+                        assert isinstance(pool.submit(handle.result, 0.1).exception(), TimeoutError)
+            assert self.ran() == [1]
+            with transaction.atomic():
+                assert handle.result(60) == 1
+
+    def test_an_async_view_follows_the_transaction_in_its_own_thread(self):
+        async def view(error):
+            async with Node("shop") as member, ThreadSensitiveContext():
+                await sync_to_async((block := transaction.atomic()).__enter__)()
+                await member.jobs.enqueue(undecided, bool(error))
+                await sync_to_async(block.__exit__)(error, None, None)
+                await sync_to_async(connections.close_all)()
+
+        for error in (KeyError, None):
+            asyncio.run(view(error))
+        assert self.values() == [False]
+
+    def test_other_coroutines_do_not_need_djangos_thread(self):
+        async def outliving():
+            await has_returned.wait()
+            await member.jobs.enqueue(undecided, "after its view")
+
+        async def view():
+            return asyncio.ensure_future(outliving())
+
+        async def main():
+            async with member:
+                task = await sync_to_async(async_to_sync(view))()
+                has_returned.set()
+                await task
+                busy = asyncio.ensure_future(sync_to_async(is_enqueued.wait)(30))
+                await asyncio.sleep(0)
+                await member.jobs.enqueue(undecided, "beside a busy thread")
+                is_enqueued.set()
+                assert await busy
+
+        member, has_returned, is_enqueued = Node("shop"), asyncio.Event(), threading.Event()
+        asyncio.run(main())
+        assert self.values() == ["after its view", "beside a busy thread"]
 
     def test_a_duplicate_is_reported_outside_a_transaction_and_cancelled_after_one(self):
         for function in (tasks.unique_after, tasks.unique_inside):
@@ -233,7 +311,7 @@ class RealTransactions(WithQueue, TransactionTestCase):
             announced.append(task_result.id)
 
         task_enqueued.connect(receive)
-        for backend in ("after", "inside"):
+        for backend in ("default", "after", "inside"):
             task, announced = tasks.plain_task.using(backend=backend, priority=5), []
             with transaction.atomic():
                 task.enqueue("rolled back")
@@ -255,23 +333,14 @@ class RealTransactions(WithQueue, TransactionTestCase):
         with without, self.assertRaisesRegex(SystemCheckError, "'inside'.*INSTALLED_APPS"):
             call_command("check")
 
-    @needs_tasks
-    def test_a_back_end_without_a_choice_warns_once(self):
-        with self.assertLogs("clusterkit.jobs", "WARNING") as logs, transaction.atomic():
-            tasks.plain_task.enqueue(1)
-            tasks.plain_task.enqueue(2)
-        [line] = logs.output
-        assert "TASKS['default']" in line
-        assert len(self.values()) == 2
-
 
 class InsideATestCase(WithQueue, TestCase):
     def test_the_blocks_of_the_test_are_no_transaction(self):
         with self.assertNoLogs("clusterkit.jobs", "WARNING"):
-            for function in (after, inside, enqueues_another):
+            for function in (undecided, after, inside, enqueues_another):
                 node.jobs.enqueue(function, function.__name__)
-        assert self.values() == ["after", "inside", "enqueues_another"]
-        assert len(self.queue.run()) == 4
+        assert self.values() == ["undecided", "after", "inside", "enqueues_another"]
+        assert len(self.queue.run()) == 5
 
     def test_the_queue_sees_rows_although_nothing_is_committed(self):
         for value in ("rolled back", "kept"):
@@ -288,11 +357,20 @@ class InsideATestCase(WithQueue, TestCase):
 
     def test_on_commit_needs_the_callbacks(self):
         with self.captureOnCommitCallbacks(execute=True), transaction.atomic():
-            node.jobs.enqueue(after, 1)
+            handle = node.jobs.enqueue(undecided, 1)
         assert self.ran() == [1]
+        with transaction.atomic():
+            assert handle.result(60) == 1
+            held = node.jobs.enqueue(undecided, 2)
+        with self.assertRaisesRegex(UsageError, "captureOnCommitCallbacks"):
+            held.result(60)
 
 
 class WithoutADatabase(SimpleTestCase):
+    def test_the_steps_of_a_job_compare_models_by_their_primary_keys(self):
+        first, again, other = digests_of([Entry(pk="1", mark="a"), Entry(pk="1", mark="b"), Entry(pk="2")]).split()
+        assert first == again != other
+
     def test_the_queue_makes_no_query(self):
         with IsolatedJobs() as queue:
             node.jobs.enqueue(inside, 1)
