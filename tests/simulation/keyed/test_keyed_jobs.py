@@ -42,6 +42,10 @@ class Order(GenServer):
         return job_id
 
     @call
+    async def linger(self) -> None:
+        await asyncio.sleep(3)
+
+    @call
     async def is_paid(self) -> bool:
         return self.paid
 
@@ -57,6 +61,36 @@ async def shop(members, **options):
 
 async def shipped(node):
     return Counter([info.args[0] async for info in node.jobs.list(ship)])
+
+
+@simulation
+async def test_a_caller_finds_the_job_even_behind_a_slow_handler_and_a_purged_job_stays_away():
+    async with shop(3) as sim:
+        order = sim["a"].actors(Order)["7"]
+        paying, lingering = asyncio.ensure_future(order.pay()), asyncio.ensure_future(order.linger())
+        handle = sim["a"].jobs.handle(await paying)
+        assert await handle.cancel()
+        assert await handle.purge()
+        assert not lingering.done()
+        await asyncio.sleep(10)
+        assert await shipped(sim["b"]) == {}
+
+
+@simulation
+async def test_a_reply_does_not_wait_long_for_a_queue_that_hangs(monkeypatch):
+    async with shop(1) as sim:
+        with monkeypatch.context() as patched:
+            write = JobTable.write
+
+            async def slowly(*args, **kwargs):
+                await asyncio.sleep(20)
+                return await write(*args, **kwargs)
+
+            patched.setattr(JobTable, "write", slowly)
+            await sim["a"].actors(Order)["7"].pay()
+        assert await shipped(sim["a"]) == {}
+        await asyncio.sleep(30)
+        assert await shipped(sim["a"]) == {"7": 1}
 
 
 @simulation
