@@ -149,7 +149,11 @@ async def _run_fragment(block: Block, names: dict[str, Any], printed: io.StringI
         exec(block.compiled(block.text), names)
         return
     ring = (re.findall(r'\.join\("(\w+)"', block.text) or ["demo"])[0]
-    async with asyncio.timeout(TIMEOUT), Node("seed@127.0.0.1:0") as seed, Node("here@127.0.0.1:0") as node:
+    async with (
+        asyncio.timeout(TIMEOUT),
+        Node("seed@127.0.0.1:0") as seed,
+        Node("here@127.0.0.1:0", database="memory") as node,
+    ):
         await seed.ring.join(ring)
         if ".join(" not in block.text:
             await node.ring.join(ring, [seed.id.address])
