@@ -180,3 +180,14 @@ def test_an_alarm_that_does_not_repeat_is_never_corrected() -> None:
 def test_only_a_repeating_alarm_that_has_run_depends_on_an_earlier_clock():
     alarms = [Alarm(5.0, 1.0), Alarm(5.0, failures=1), Alarm(5.0, 1.0, failures=1), Alarm(5.0, 1.0, has_fired=True)]
     assert [alarm.has_repeated for alarm in alarms] == [False, False, True, True]
+
+
+@pytest.mark.stored
+def test_a_stored_alarm_has_its_lost_runs() -> None:
+    packed = (
+        b"\x95\x01\x03\xc4\x01\x80\x82\xa8_retries\x81\xa5build\x92\x02\xcb@Y\0\0\0\0\0\0"
+        b"\xa5_runs\x81\xa5build\x92\x01\xc3\x81\xa5build\x92\xcb@i\0\0\0\0\0\0\xc0"
+    )
+    snapshot = ActorSnapshot(3, b"\x80", {}, {"build": Alarm(200.0, None, 2, 100.0, losses=1, is_running=True)})
+    assert unpack_snapshot(packed) == snapshot
+    assert pack_snapshot(snapshot) == packed
