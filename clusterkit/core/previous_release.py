@@ -24,6 +24,8 @@ that reads stored data is not listed, because it stays.
 ``era of views``
     0.12 drops the coverage of alarms when the first bytes of the generation change. The era can go, but
     `Coverage.era` stays as a stored field.
+``expired calls``
+    A holder of 0.12 ignores `Envelope.expires`, so the caller gives an expired call a timeout that has long passed.
 ``follows copies``
     0.12 keeps the identity of a replaced database for as long as a member's record lacks ``follows_copies``.
 ``holder entry``

@@ -1,15 +1,17 @@
-"""The law of `Actors.idempotent`: each call takes effect once, in a bank and in drawn actor classes.
+"""The law of `Actors.idempotent`: each call takes effect once, in a bank, in drawn actor classes and in jobs.
 
-``-m long`` plays 300 seeds of the bank, and 500 drawn classes.
+``-m long`` plays 300 seeds of the bank, 500 drawn classes, and 200 seeds of the jobs.
 """
 
 import pytest
 
 from clusterkit import CallTimeout
+from clusterkit.jobs.model import transitions
+from clusterkit.keyed import repeating
 from clusterkit.keyed.model.receipts import BEGUN, Receipts
 from clusterkit.keyed.running.receipt_gate import ReceiptGate
 from clusterkit.keyed.state.actor_state import ActorState
-from tests.simulation.keyed import receipt_law
+from tests.simulation.keyed import receipt_law, transfer_law
 from tests.simulation.keyed.bank import a_day_at_the_bank, violations
 from tests.support import idle
 from tests.support.marks import long
@@ -78,15 +80,15 @@ def add_only_answers(receipts, call, state, *rest, added=Receipts.added):
     return receipts if state == BEGUN else added(receipts, call, state, *rest)
 
 
-def compare_only_now(gate, *args, note_changes=ReceiptGate.note_changes, fail=ReceiptGate.fail, **kwargs):
-    note_changes(gate)
+def compare_only_now(gate, *args, with_begun=ReceiptGate._with_begun, fail=ReceiptGate.fail, **kwargs):
+    with_begun(gate, gate._state.peek())
     return fail(gate, *args, **kwargs)
 
 
 FAULTS_OF_DRAWN = {  # what is replaced, and a word of the violation
     "moved receipts are not read": (Receipts, {"to_look_up": lambda *_: []}, "twice"),
     "no receipt before the answer": (Receipts, {"added": add_only_answers}, "twice"),
-    "a change is noticed late": (ReceiptGate, {"note_changes": lambda _: None, "fail": compare_only_now}, "twice"),
+    "a change is noticed late": (ReceiptGate, {"_with_begun": lambda _, new: new, "fail": compare_only_now}, "twice"),
     "a repeat revives its key": (ActorState, {"note_started": lambda _: None}, "are back"),
     "a repeat deletes any key": (ActorState, {"is_revived": True}, "has lost"),
 }
@@ -106,3 +108,39 @@ def test_the_law_fails_if_nothing_gets_done(plants):
     idle.no_call_is_handled(plants)
     with plants.watching(), pytest.raises(CallTimeout):  # the law reads each key in the end
         receipt_law.violations(0)
+
+
+# -- jobs that run again
+
+
+@pytest.mark.law
+@pytest.mark.parametrize("seed", [*range(4), *map(long, range(4, 200))])
+def test_a_transfer_that_is_retried_moves_its_money_once(seed):
+    assert transfer_law.violations(seed) == []
+
+
+def begin_at_any_capture(gate, present):
+    for request in list(gate._unchanged):
+        gate._begin(request)
+    return present._replace(receipts=gate._state.receipts)
+
+
+def ignore_repeat_calls(record, now, retry=transitions.retry, **_):
+    return retry(record, now)
+
+
+FAULTS_OF_JOBS = {
+    "a job forgets its first start": ("booked twice", transitions, "_first_start", lambda _: 0.0),
+    "a job knows only its last start": ("booked twice", transitions, "_first_start", lambda record: record.started),
+    "defaults are compared": ("stranded: IdReused", repeating, "without_defaults", lambda value: value),
+    "a read saves a begun receipt": ("has not answered", ReceiptGate, "_with_begun", begin_at_any_capture),
+    "repeat_calls is ignored": ("cannot finish", transitions, "retry", ignore_repeat_calls),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", FAULTS_OF_JOBS)
+def test_a_retried_transfer_finds_a_planted_fault(fault, plants):
+    rule, *replacement = FAULTS_OF_JOBS[fault]
+    plants.setattr(*replacement)
+    plants.find(rule, transfer_law.violations, range(30))

@@ -122,7 +122,7 @@ def test_a_call_is_known_exactly_if_the_state_has_its_change(seed):
 
 
 def test_fields_of_a_later_release_are_ignored():
-    packed = msgpack.packb([{b"t2": [RETURNED, b"x", b"", 50.0, 4, "new"]}, [[3, 4, "new"]], 0, 0, "new"])
+    packed = msgpack.packb([{b"t2": [RETURNED, b"x", b"", 50.0, 4, b"", "new"]}, [[3, 4, "new"]], 0, 0, "new"])
     receipts = Receipts.unpack(packed).added(NAMED, RETURNED)
     assert (receipts.find(UNNAMED), receipts.spans) == (Receipt(RETURNED, b"x", b"", 50.0, 4), ((3, 5),))
 
@@ -134,3 +134,35 @@ def test_a_snapshot_keeps_its_receipts_apart_from_its_alarms_and_beyond_its_dele
     assert unpack_snapshot(pack_snapshot(snapshot)) == snapshot
     assert unpack_snapshot(pack_snapshot(snapshot.remains())) == (3, b"\x80", {DELETED: 1}, {}, receipts)
     assert snapshot._replace(receipts=NO_RECEIPTS).remains() is None
+
+
+def test_a_call_expires_before_a_receipt_of_its_job_can():
+    first_start, keep = 1_000.0, 900.0
+    receipts = NO_RECEIPTS.added(NAMED._replace(until=first_start - SKEW, keep=keep), RETURNED)  # from a slow clock
+    repeat = NAMED._replace(until=5_000.0, expires=first_start + keep)
+    assert not repeat.is_late(first_start + keep)
+    assert repeat.is_late(first_start + keep + 0.1)
+    assert receipts.current(first_start + keep + SKEW).find(repeat)  # under a fast clock
+
+
+@pytest.mark.parametrize(
+    ("stored", "sent", "is_same"),
+    [
+        ((b"", b""), (b"a", b""), True),
+        ((b"a", b""), (b"a", b"b"), True),
+        ((b"a", b""), (b"c", b"a"), True),
+        ((b"c", b"a"), (b"a", b""), True),
+        ((b"c", b"a"), (b"d", b"a"), True),
+        ((b"a", b""), (b"b", b""), False),
+        ((b"a", b"c"), (b"b", b"d"), False),
+    ],
+)
+def test_either_digest_of_a_call_may_match_either_of_its_receipt(stored, sent, is_same):
+    receipt = NO_RECEIPTS.added(NAMED._replace(digest=stored[0], brief=stored[1]), RETURNED).find(NAMED)
+    assert receipt.is_for(NAMED._replace(digest=sent[0], brief=sent[1])) is is_same
+
+
+@pytest.mark.stored
+def test_a_stored_receipt_has_the_digest_without_defaults():
+    packed = b"\x94\x81\xc4\x04name\x96\x01\xc4\x01x\xc4\x04full\xcb@Y\0\0\0\0\0\0\x07\xc4\x05brief\x91\x92\x07\x07\0\0"
+    assert Receipts.unpack(packed).find(NAMED) == Receipt(RETURNED, b"x", b"full", 100.0, 7, b"brief")
