@@ -17,6 +17,7 @@ class JobOptions(TypedDict, total=False):
     prefix: str
     changes: dict[str, Any]
     forget_failures: bool | list[str]
+    repeat_calls: bool
     accept_arguments: bool
 
 

@@ -83,6 +83,7 @@ def claim(record: JobRecord, token: str, policy: Policy, now: float) -> JobRecor
         token=token,
         attempts=record.attempts + 1,
         started=now,
+        first_started=_first_start(record),
         progress=0.0,
         total=0.0,
         message="",
@@ -95,6 +96,14 @@ def claim(record: JobRecord, token: str, policy: Policy, now: float) -> JobRecor
         max_backoff=policy.max_backoff,
         keep=policy.keep,
     )
+
+
+def _first_start(record: JobRecord) -> float:
+    """Return a time that is not after the first run of a job that is not running, or 0.0 if it has had no run."""
+    if record.first_started or not record.started:
+        return record.first_started
+    # A stored record may lack ``first_started`` even after several runs.
+    return record.kept_place or (record.started if record.attempts <= 1 else record.created or record.enqueued)
 
 
 def require(record: JobRecord, feature: str, *, is_needed: bool = True) -> JobRecord:
@@ -133,7 +142,7 @@ def suspend(record: JobRecord, due: float, waits_for: str, waits_at: str = "") -
 
     The job keeps its place in the queue.
     """
-    return release(record)._replace(
+    return release(record._replace(first_started=record.first_started or record.started))._replace(
         kept_place=record.place, due=due, waits_for=waits_for, waits_at=waits_at, unsettled=bool(waits_for)
     )
 
@@ -274,7 +283,7 @@ def is_expired(record: JobRecord) -> bool:
     return record.state == CANCELLED and MISSED in record.needs
 
 
-def retry(record: JobRecord, now: float) -> JobRecord | None:
+def retry(record: JobRecord, now: float, *, repeat_calls: bool = False) -> JobRecord | None:
     """Enqueue a failed or cancelled job again, with all its retries and its stored steps; None in other states.
 
     The job loses its deadline and its unique key, which may belong to another job by now.
@@ -295,6 +304,7 @@ def retry(record: JobRecord, now: float) -> JobRecord | None:
         has_no_key=record.has_no_key,
         generation=record.generation,
         parent=record.parent,
+        first_started=0.0 if repeat_calls else _first_start(record),
         unique=record.unique and NOT_UNIQUE,
         needs=" ".join(word for word in record.needs.split() if word not in (UNIQUE, DEADLINE, MISSED)),
     )

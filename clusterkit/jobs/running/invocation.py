@@ -26,6 +26,7 @@ from clusterkit.jobs.running.django import like_a_request
 from clusterkit.jobs.running.soft_limit import SoftLimit
 from clusterkit.jobs.running.steps import Steps, Suspended
 from clusterkit.jobs.running.stray_threads import ThreadWatch
+from clusterkit.kernel.turns import RUNS_SINCE
 from clusterkit.runtime import in_thread
 
 _MAX_ERROR, _MAX_TRACEBACK = 500, 6_000  # characters; with up to four bytes each they fit into `table.RESERVED`
@@ -182,6 +183,7 @@ class Invocation(NamedTuple):
     def enter(self) -> None:
         """Make this attempt the current job in the current `contextvars` context."""
         CURRENT.set(self.job)
+        RUNS_SINCE.set(self.record.first_started)
         if self.record.headers:
             self.job.headers = dict(self.record.headers)
         if self.job.task:

@@ -38,6 +38,7 @@ from clusterkit.jobs.running.step_arguments import arguments_of, check_same, dig
 from clusterkit.jobs.running.step_failures import Packer, summary_of, unpack_failure
 from clusterkit.jobs.running.step_results import Results, failing_job
 from clusterkit.jobs.running.waits import Children, Sleep
+from clusterkit.kernel.turns import RUNS_SINCE
 from clusterkit.runtime import Tasks, wall_time
 from clusterkit.system.logs import warn_once
 
@@ -373,6 +374,8 @@ class Run:
             if awaited.give_up() and call.takes_turns:
                 self._branches.poll()
             raise
+        if end is not None and 0 < RUNS_SINCE.get() < end.at:  # no run has got past this wait any earlier
+            RUNS_SINCE.set(end.at)
         if end is None or end.error:
             raise self._failure(call, end.error if end and end.error else unpack_failure(stored.exception))
         return self._require(awaited.result, stored, end)

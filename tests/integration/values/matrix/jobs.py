@@ -54,7 +54,7 @@ async def job_submit_cancel_retry(cell):
     )
     same((await done(handle.info())).kwargs, {"value": shown(cell.second)})
     await done(handle.cancel())
-    await done(handle.retry(accept_arguments=True, forget_failures=True))
+    await done(handle.retry(accept_arguments=True, forget_failures=True, repeat_calls=True))
     same(await done(handle.result(TIMEOUT)), cell.second)
 
 
