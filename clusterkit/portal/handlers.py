@@ -1,6 +1,6 @@
 """The handlers that perform a Portal's requests on its store."""
 
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from math import inf
 from typing import Any, TypeAlias
 
@@ -10,9 +10,10 @@ from clusterkit.portal.frames import MAX_LENGTH, frame
 from clusterkit.portal.items import item_of, text_of
 from clusterkit.portal.keys import AnyStore
 from clusterkit.portal.messages import NUMBERS, Kind, PortalMessage, proto, text_field
+from clusterkit.portal.recent_writes import RECENT_WRITES
 from clusterkit.store.changes import KeyDeleted, KeyPut, Resynced, StoreEvent, Synced
 from clusterkit.store.local import LocalStore
-from clusterkit.store.store import RelayedId, Store, WriteId
+from clusterkit.store.store import RelayedId, WriteId
 
 _MAX_ONCE = 64  # bytes
 _SET, _GET = NUMBERS[proto.SetRequest], NUMBERS[proto.GetRequest]
@@ -39,10 +40,10 @@ async def _item(store: AnyStore, request: Any) -> PortalMessage:
 async def _put(store: AnyStore, request: Any) -> PortalMessage:
     version = request.version if request.HasField("version") else None
     ttl = request.ttl or None
-    if isinstance(store, LocalStore):
-        written = await store.put(request.key, request.value, version=version, ttl=ttl)
-    elif request.step == proto.ASK:
+    if request.step == proto.ASK:
         return await _ask_about(store, "put", request, version)
+    if isinstance(store, LocalStore):
+        written = await _apply(store, request, lambda: store.put(request.key, request.value, version=version, ttl=ttl))
     else:
         written = await store.put(request.key, request.value, version=version, ttl=ttl, retry=_once(request))
     return proto.PutResponse(id=request.id, version=written)
@@ -50,16 +51,20 @@ async def _put(store: AnyStore, request: Any) -> PortalMessage:
 
 async def _delete(store: AnyStore, request: Any) -> PortalMessage:
     version = request.version if request.HasField("version") else None
-    if isinstance(store, LocalStore):
-        await store.delete(request.key, version=version)
-    elif request.step == proto.ASK:
+    if request.step == proto.ASK:
         return await _ask_about(store, "delete", request, version)
+    if isinstance(store, LocalStore):
+        await _apply(store, request, lambda: store.delete(request.key, version=version))
     else:
         await store.delete(request.key, version=version, retry=_once(request))
     return proto.DeleteResponse(id=request.id)
 
 
-async def _ask_about(store: Store, kind: str, request: Any, version: str | None) -> PortalMessage:
+def _apply(store: LocalStore, request: Any, write: Callable[[], Awaitable[Any]]) -> Awaitable[str]:
+    return write() if _once(request) is None else RECENT_WRITES[store].apply(request.once, write)
+
+
+async def _ask_about(store: AnyStore, kind: str, request: Any, version: str | None) -> PortalMessage:
     """Answer a client that asks whether its earlier write was applied.
 
     If so, the answer is the write's usual response. Otherwise it is the error `UNKNOWN_WRITE`, whose ``memory`` says
@@ -67,20 +72,24 @@ async def _ask_about(store: Store, kind: str, request: Any, version: str | None)
     """
     if _once(request) is None:
         raise ConfigError("the step ASK needs the field once")
-    answer = await store._ask_about(kind, request.key, version, request.once)  # noqa: SLF001 - not for programs
-    if not answer.version:
+    if isinstance(store, LocalStore):
+        written, memory = await RECENT_WRITES[store].ask(request.once), RECENT_WRITES[store].memory
+    else:
+        answer = await store._ask_about(kind, request.key, version, request.once)  # noqa: SLF001 - not for programs
+        written, memory = answer.version or None, inf if answer.ttl is None else answer.ttl  # a database has no limit
+
+    if written is None:
         text = "the write may have happened, and the store does not remember it: read the key"
-        memory = inf if answer.ttl is None else answer.ttl  # a database names no limit
         return proto.ErrorResponse(id=request.id, reason=UNKNOWN_WRITE, text=text, maybe_done=True, memory=memory)
     if kind == "put":
-        return proto.PutResponse(id=request.id, version=answer.version)
+        return proto.PutResponse(id=request.id, version=written)
     return proto.DeleteResponse(id=request.id)
 
 
 def _once(request: Any) -> WriteId | None:
     """Return the write id in the request's field ``once``, or None if that field is empty.
 
-    A ring applies a write with such an id only once, however often it is sent. Raises `ConfigError` if the id is too
+    A store applies a write with such an id only once, however often it is sent. Raises `ConfigError` if the id is too
     long.
     """
     if len(request.once) > _MAX_ONCE:

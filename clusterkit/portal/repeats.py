@@ -10,7 +10,7 @@ from typing import Any
 from clusterkit.portal.failures import UNKNOWN_WRITE
 from clusterkit.portal.link import Calls
 from clusterkit.portal.messages import proto
-from clusterkit.runtime import now
+from clusterkit.runtime import waking_clock
 from clusterkit.store.protocol.tickets import expects_value
 
 
@@ -26,7 +26,7 @@ class Repeater:
     async def ask(self, calls: Calls, request: Any, in_doubt_since: float | None) -> Any:
         """Send a request, and return its response.
 
-        For a write that may already have been applied, ``in_doubt_since`` is the time at which it was first sent.
+        For a write that may already have been applied, ``in_doubt_since`` is when it was first sent, on `waking_clock`.
         A response with the reason `UNKNOWN_WRITE` means that the store can no longer tell whether it was applied.
         """
         earlier = self._last_held.get(request.key)
@@ -45,7 +45,7 @@ class Repeater:
 
                 # The store does not know the write. By itself, that proves that it was not applied only if the
                 # store's memory reaches back to the first attempt.
-                if now() - in_doubt_since >= answer.memory:
+                if waking_clock()() - in_doubt_since >= answer.memory:
                     if not expects_value(request.version):  # a version that still matches would prove that it is new
                         return answer
                     forgotten = answer
