@@ -66,13 +66,13 @@ async def play(seed: int) -> None:  # noqa: C901 - one case for each fault
                         await rng.choice(transfers).restart(rng.choice(sorted(wanted)))
                 case "agent" if name in hosts.agents:
                     await (hosts.kill(name) if rng.random() < 0.7 else hosts.agents.pop(name).__aexit__())
-                    await asyncio.sleep(rng.choice([0.1, 3.0, 6.0]))
+                    await asyncio.sleep(rng.choice([0.1, 3.0, 9.0, 13.0]))
                     await hosts.start(name)
                 case "worker" if hosts.machines[name].running:
                     hosts.machines[name].end(rng.choice(list(hosts.machines[name].running)), -9)
                 case "cut" if name in hosts.agents:
                     hosts.ways[name].cut()
-                    await asyncio.sleep(rng.choice([0.5, 3.0, 8.0]))
+                    await asyncio.sleep(rng.choice([0.5, 7.0, 9.0, 15.0]))
                     hosts.ways[name].heal()
                 case "disk":
                     await hosts.machines[name].fill(rng.choice([0.3, 3.0, 8.0]))
@@ -170,7 +170,7 @@ async def lose() -> None:
             await transfer.create("work", 1)
             await asyncio.sleep(1.0)
             hosts.ways["one"].cut()
-            await asyncio.sleep(4.0)
+            await asyncio.sleep(10.0)
             assert hosts.where() == {}
             hosts.ways["one"].heal()
         finally:
@@ -188,7 +188,7 @@ async def run_jobs(seed: int) -> None:
             name = rng.choice(list(hosts.machines))
             for job in list(hosts.machines[name].running)[:1]:
                 hosts.machines[name].end(job, rng.choice([0, 1]))
-            pause = rng.choice([0.1, 3.0, 8.0])
+            pause = rng.choice([0.1, 3.0, 9.0, 15.0])
             match fault := rng.choice(["kill", "stop", "cut", "disk"]):
                 case "kill" | "stop":
                     await (hosts.kill(name) if fault == "kill" else hosts.agents.pop(name).__aexit__())
@@ -217,7 +217,7 @@ def test_a_job_runs_at_most_once_whatever_fails(seed: int) -> None:
 def test_a_worker_killed_by_lease_expiry_is_logged_with_the_reason(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "clusterkit.scheduler")
     simulate(lose)
-    assert "killed: the lease of 3 s expired (`--lease`)" in caplog.text
+    assert "killed: the lease of 10 s expired (`--lease`)" in caplog.text
 
 
 def test_a_host_with_a_full_disk_gives_up_what_it_cannot_start() -> None:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -68,7 +69,7 @@ def test_cutting_off_one_portal_of_three_kills_no_worker(orders: tuple[str, str]
                 stack.callback(machine.close)
                 own, spare = [await connect(order) for order in orders]
                 processes = SimulatedProcesses(machine)
-                agent = Agent(name, hosts.tasks, own, "nowhere", lease=10, spare=spare, processes=processes)
+                agent = Agent(name, hosts.tasks, own, "nowhere", spare=spare, processes=processes)
                 await stack.enter_async_context(agent)
             await asyncio.sleep(3.0)
             for count in (1, 2, 3):
@@ -86,19 +87,55 @@ def test_cutting_off_one_portal_of_three_kills_no_worker(orders: tuple[str, str]
     simulate(main, seed=1)
 
 
-@pytest.mark.parametrize(("has_spare", "lease", "count"), [(True, 3, 1), (True, 9.9, 1), (True, 10, 0), (False, 3, 0)])
-def test_a_short_lease_with_several_portals_warns_once(
-    has_spare: bool, lease: float, count: int, caplog: pytest.LogCaptureFixture
-) -> None:
+@pytest.mark.parametrize("phase", [0.0, 0.5, 1.0, 1.5, 1.9])
+def test_restarts_of_the_only_portal_kill_no_worker(tmp_path: Path, phase: float) -> None:
+    async def main() -> None:
+        async with SimCluster(0) as sim, AsyncExitStack() as stack, AsyncExitStack() as process:
+            network = sim.world.network("portal")
+
+            async def start_portal() -> Transfer:
+                store = await process.enter_async_context(LocalStore(tmp_path / "keys.sqlite"))
+                await process.enter_async_context(Portal(store, "0.0.0.0:7777", network=network))
+                return await process.enter_async_context(Transfer(StoreKeys(store)))
+
+            transfer = await start_portal()
+            client = PortalClient(f"{network.host}:7777", network=sim.world.network("client"))
+            hosts = World(await stack.enter_async_context(client), Random(1))
+            stack.push_async_callback(hosts.aclose)
+            for name in hosts.machines:
+                await hosts.start(name)
+            await asyncio.sleep(1.0)
+            await transfer.create("work", 3)
+            await asyncio.sleep(5.0 + phase)
+            before = hosts.where()
+
+            for _ in range(4):
+                await process.aclose()
+                await asyncio.sleep(5.0)
+                await start_portal()
+                await asyncio.sleep(2.0)
+            await asyncio.sleep(30.0)
+            assert (hosts.where(), len(hosts.starts)) == (before, 3)
+
+    simulate(main, seed=1)
+
+
+def test_a_new_transfer_waits_for_the_lease_of_a_host_whose_key_is_lost() -> None:
     async def main() -> None:
         async with LocalStore() as store, aclosing(World(StoreKeys(store), Random(1))) as hosts:
-            spare = StoreKeys(store) if has_spare else None
-            processes = SimulatedProcesses(hosts.machines["one"])
-            async with Agent("one", TASKS, hosts.keys, "nowhere", lease=lease, spare=spare, processes=processes):
-                await asyncio.sleep(2 * lease)
+            async with Transfer(hosts.keys) as transfer:
+                await hosts.start("one")
+                await asyncio.sleep(1.0)
+                await transfer.create("work", 1)
+                await hosts.start("two")
+                await asyncio.sleep(1.0)
+            hosts.ways["one"].cut()
+            await store.delete("hosts/one")  # as in a backup that is restored
+            async with Transfer(hosts.keys):
+                await asyncio.sleep(15.0)
+                assert (hosts.where(), hosts.mistakes) == ({"work-1": "two"}, [])
 
     simulate(main)
-    assert [record.levelname for record in caplog.records if "--lease 10" in record.message] == ["WARNING"] * count
 
 
 @pytest.mark.parametrize(("task", "code", "result"), [("job", 0, "done"), ("once", 1, "failed"), ("job", 1, "failed")])
