@@ -37,11 +37,11 @@ async def test_missing_voters_warn_and_then_fail(tmp_path):
             nodes.append(node)
         a, b, c = nodes
         await report_with(a, None)
-        await c.aclose()
+        await c.aclose(leave=True)
         problems = row(await report_with(a, "warn"), "lock backend")["problems"]
         assert {problem["node"] for problem in problems} == {"a", "b"}
         assert all("not c" in problem["what"] for problem in problems)
-        await b.aclose()
+        await b.aclose(leave=True)
         report = await report_with(a, "fail")
         assert not report["well"]
         assert "Config.voters" in row(report, "lock backend")["remedy"]

@@ -242,7 +242,7 @@ async def test_a_leaver_deletes_its_data_only_when_three_other_disks_have_it(sta
 
     a, b, c = await three(start)
     await fill(a, 1)
-    await c.aclose()
+    await c.aclose(leave=True)
     assert keys_in(tmp_path / "c") == len(KEYS)
     await a.store("carts").delete(KEYS[0])
     c = await start("c", a)
@@ -253,7 +253,7 @@ async def test_a_leaver_deletes_its_data_only_when_three_other_disks_have_it(sta
     assert await read(c) == [None, *[1] * (len(KEYS) - 1)]
     await eventually(lambda: all(len(candidates(node)) == 4 for node in (a, b, c, d)))
     monkeypatch.setattr(Reconfiguration, "_release_guests", release_and_note)
-    await c.aclose()
+    await c.aclose(leave=True)
     assert await read(a) == [None, *[1] * (len(KEYS) - 1)]
     assert keys_in(tmp_path / "c", skipped=unsaved) == 0
 
@@ -265,9 +265,9 @@ async def test_leaving_in_turn_shrinks_the_replica_sets_to_the_last_member(start
     with pytest.raises(NoQuorum) as refused:  # it does not take the store for empty
         await b.store.find("carts", None, timeout=0.3).get(KEYS[1])
     assert set(refused.value.silent) == {"a", "c"}
-    await a.aclose()
+    await a.aclose(leave=True)
     await c.store("carts").delete(KEYS[0])
-    await c.aclose()
+    await c.aclose(leave=True)
     a = await start("a")
     with pytest.raises(NoQuorum) as refused:  # the data that it has kept does not vote
         await a.store.find("carts", None, timeout=0.3).get(KEYS[0])

@@ -60,7 +60,7 @@ async def test_a_child_ignores_the_weight_in_its_parents_settings():
 async def test_an_operators_weight_outlasts_a_restart_unless_the_node_has_a_setting(
     setting, end, has_directory, tmp_path
 ):
-    config = Config(weight=setting, auto_remove_after=10)
+    config = Config(weight=setting, auto_remove_after=10, leave_on_close=True)
     async with SimCluster(3, config=config, state_dir=tmp_path if has_directory else None) as sim:
         await sim["a"].ring.update("c", weight=7)
         await asyncio.sleep(2)
@@ -82,7 +82,7 @@ async def test_an_operators_weight_outlasts_a_restart_unless_the_node_has_a_sett
 
 
 async def test_a_state_directory_keeps_the_weight_while_all_members_are_stopped(tmp_path):
-    async with SimCluster(2, state_dir=tmp_path) as sim:
+    async with SimCluster(2, config=Config(leave_on_close=True), state_dir=tmp_path) as sim:
         for weight in (7, 1):
             await sim["a"].ring.update("b", weight=weight)
             await asyncio.sleep(1)
@@ -95,7 +95,7 @@ async def test_a_state_directory_keeps_the_weight_while_all_members_are_stopped(
 
 
 async def test_a_weight_that_was_given_during_a_stop_wins_over_the_former_one(tmp_path):
-    async with SimCluster(2, state_dir=tmp_path) as sim:
+    async with SimCluster(2, config=Config(leave_on_close=True), state_dir=tmp_path) as sim:
         await sim["a"].ring.update("b", weight=7)
         await asyncio.sleep(1)
         address = f"b@{sim.address('b')}"

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
-from clusterkit import MemberDown, MemberUpdated, Node, StoreDataLoss, connect
+from clusterkit import Config, MemberDown, MemberUpdated, Node, StoreDataLoss, connect
 from clusterkit.runtime import now
 from clusterkit.testing import Conditions, Crashed, SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
@@ -67,7 +67,8 @@ class Cluster:
         setting = self.setting
         names = [next(self._names) for _ in range(setting.size)]
         conditions = Conditions(latency=setting.latency, jitter=setting.jitter)
-        sim = self.sim = SimCluster(names, app=self._app, conditions=conditions, state_dir=folder)
+        config = Config(leave_on_close=True)  # a member that stops never returns
+        sim = self.sim = SimCluster(names, app=self._app, config=config, conditions=conditions, state_dir=folder)
         async with sim, AsyncExitStack() as stack:
             self.handles, self._opened = self._opened, {}
             for name in (f"client{number}" for number in range(setting.clients)):
