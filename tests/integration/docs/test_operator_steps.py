@@ -35,7 +35,7 @@ async def test_the_steps_replace_a_dead_machine_that_was_a_voter(tmp_path):
     carts = {f"cart {number}": number for number in range(12)}
 
     async def start(names, voters):
-        variables = environment(tmp_path, COOKIE, CLUSTERKIT_LEAVE_ON_CLOSE="false", CLUSTERKIT_VOTERS=voters)
+        variables = environment(tmp_path, COOKIE, CLUSTERKIT_VOTERS=voters)
         variables["CLUSTERKIT_SEEDS"] = ",".join(f"127.0.0.1:{ports[seed]}" for seed in "abc")
         for name in names:
             words = ["start", f"{name}@127.0.0.1:{ports[name]}", "--ring=shop", f"--state-dir={tmp_path / name}"]

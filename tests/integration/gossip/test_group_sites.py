@@ -165,14 +165,15 @@ async def test_services_in_different_folders_that_share_a_store_start_in_any_ord
 
 
 @pytest.mark.parametrize("first", ["real", "test"])
-async def test_a_directory_keeps_its_data_when_an_admitted_one_is_deleted(workers, tmp_path, first):
+@pytest.mark.parametrize("leave", [None, True])
+async def test_a_directory_keeps_its_data_when_an_admitted_one_is_deleted(workers, tmp_path, first, leave):
     nodes = {"real": await fill(workers, "real"), "test": await workers.node("test")}
     await wait_until_replicated(nodes["real"])
     for node in (nodes.pop(first), *nodes.values()):
-        await node.aclose()
+        await node.aclose(leave=leave)
     shutil.rmtree(tmp_path / "test")
     real = await workers.node("real")
-    if first == "real":  # the other one may have been written to since
+    if first == "real" and leave:  # the other one may have been written to since
         with pytest.raises(NoQuorum):
             await real.store("carts").with_(timeout=0.2).get("site")
         await real.store.recover(await real.store.recovery_plan())

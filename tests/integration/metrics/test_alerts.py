@@ -201,7 +201,7 @@ async def hang_in_a_run(sim, _targets):
     sim["a"].jobs.work(hang)
 
 
-STAYS = {"leave_on_close": False}
+LEAVES = {"leave_on_close": True}
 REMOVES = {"auto_remove_after": 60}  # as a group does
 
 
@@ -210,10 +210,10 @@ REMOVES = {"auto_remove_after": 60}  # as a group does
 @pytest.mark.parametrize(
     ("event", "settings", "expected"),
     [
-        (restart_in_turn, STAYS, []),
-        (restart_in_turn, STAYS | REMOVES, []),
-        (replace_in_turn, {}, []),
-        (scale_down, {}, []),
+        (restart_in_turn, {}, []),
+        (restart_in_turn, REMOVES, []),
+        (replace_in_turn, LEAVES, []),
+        (scale_down, LEAVES, []),
         (pause_jobs, {}, []),
         (lose_a_machine, {}, ["MachineSilent", "MemberDown", "StoreLacksReplicas"]),
         (lose_a_machine, REMOVES, ["MachineSilent"]),

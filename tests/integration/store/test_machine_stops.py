@@ -1,10 +1,10 @@
-"""When all workers of a machine stop, the holder of their directory hands its replicas straight to the other machines."""
+"""When all workers of a machine stop, their replicas stay in the directory, or go straight to the other machines."""
 
 import asyncio
 
 import pytest
 
-from clusterkit import NoQuorum
+from clusterkit import GenServer, NoQuorum, call
 from clusterkit.store.replication import handover
 from tests.integration.support.group_workers import (
     TIMEOUT,
@@ -25,7 +25,8 @@ async def workers(tmp_path, monkeypatch):
 
 
 async def test_the_directory_does_not_pass_to_a_worker_that_begins_to_close_a_moment_later(workers):
-    holder, sibling, survivor = [await workers.on(machine, drain_timeout=10 * TIMEOUT) for machine in "aab"]
+    settings = {"drain_timeout": 10 * TIMEOUT, "leave_on_close": True}
+    holder, sibling, survivor = [await workers.on(machine, **settings) for machine in "aab"]
     async with continuous_writes(survivor):
         await wait_until_replicated(survivor)
         assert holds_directory(holder)
@@ -46,21 +47,71 @@ async def test_a_holder_that_has_left_the_ring_advises_joining(workers):
         await holder.store("carts").get("ada")
 
 
-async def test_without_leave_on_close_a_reload_leaves_no_member_down(workers):
-    old = [await workers.on("a", leave_on_close=False) for _ in range(2)]
+async def test_a_reload_leaves_no_member_down(workers):
+    old = [await workers.on("a") for _ in range(2)]
     await old[0].store("carts").put("ada", 1)
-    new = await workers.on("a", leave_on_close=False)
+    new = await workers.on("a")
     await asyncio.gather(*(node.aclose() for node in old))
     await eventually(lambda: len(new.ring) == 1)
     assert await new.store("carts").get("ada") == 1
 
 
+async def test_a_worker_leaves_if_its_successor_starts_while_its_actors_stop(workers):
+    stopping, has_successor = asyncio.Event(), asyncio.Event()
+
+    class Slow(GenServer):
+        async def terminate(self, reason):
+            stopping.set()
+            await has_successor.wait()
+
+    old = await workers.on("a")
+    await old.store("carts").put("ada", 1)
+    await old.start(Slow())
+    closing = asyncio.create_task(old.aclose())
+    await stopping.wait()
+    new = await workers.on("a")
+    await eventually(old.ring.state_directory.leave)
+    assert len(new.ring) == 2
+    has_successor.set()
+    await closing
+    await eventually(lambda: len(new.ring) == 1)
+    assert await new.store("carts").get("ada") == 1
+
+
 @pytest.mark.slow
-async def test_without_leave_on_close_machines_whose_workers_stop_in_turn_keep_their_replicas(workers):
-    machines = {name: [await workers.on(name, leave_on_close=False) for _ in range(2)] for name in "abc"}
+async def test_machines_whose_workers_stop_in_turn_keep_their_replicas(workers):
+    machines = {name: [await workers.on(name) for _ in range(2)] for name in "abc"}
     await machines["a"][0].store("carts").put("ada", 1)
     await wait_until_replicated(machines["a"][0])
     for nodes in machines.values():
         await asyncio.gather(*(node.aclose() for node in nodes))
     first, _ = [await workers.on(name) for name in "ab"]
     assert await first.store("carts").get("ada") == 1
+
+
+class Cart(GenServer):
+    items: int = 0
+
+    @call
+    async def add(self) -> int:
+        self.items += 1
+        return self.items
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("machines", "slowest"), [("aaa", 0), ("aaa", 2), ("aabbcc", 0), ("aabbcc", 1)])
+async def test_the_slowest_worker_still_saves_when_all_stop_together(workers, machines, slowest):
+    nodes = [await workers.on(machine) for machine in machines]
+    carts = [node.actors(Cart) for node in nodes][slowest]
+    await carts["ada"].add()
+    await wait_until_replicated(nodes[0])
+
+    async def add_late():
+        with nodes[slowest].delay_close():
+            await nodes[slowest].wait_closing()
+            await asyncio.sleep(2)
+            await carts["ada"].add()
+
+    await asyncio.gather(add_late(), *(node.aclose() for node in nodes))
+    first, *_ = [await workers.on(machine) for machine in dict.fromkeys(machines)]
+    assert await first.actors(Cart)["ada"].add() == 3

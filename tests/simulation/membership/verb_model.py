@@ -17,6 +17,7 @@ class Setup:
     has_services: bool
     has_second_ring: bool
     removes_automatically: bool
+    leave_on_close: bool | None
 
     @classmethod
     def draw(cls, seed):
@@ -32,6 +33,7 @@ class Setup:
             has_services=has_services,
             has_second_ring=not (is_group or has_services) and chance.random() < 0.3,
             removes_automatically=is_group or chance.random() < 0.2,
+            leave_on_close=chance.choice([True, None]),
         )
 
 

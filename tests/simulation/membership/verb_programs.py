@@ -52,7 +52,10 @@ class Program:
             [],
             app=self.open,
             ring=HOME,
-            config=Config(auto_remove_after=REMOVE_AFTER if setup.removes_automatically else None),
+            config=Config(
+                auto_remove_after=REMOVE_AFTER if setup.removes_automatically else None,
+                leave_on_close=setup.leave_on_close,
+            ),
             conditions=Conditions(latency=setup.latency),
             state_dir=folder if setup.has_directories else None,
         )
@@ -283,9 +286,13 @@ class Program:
         self.law.watchers[name].by_stream.ended.clear()
 
     async def stop(self, name, by):
+        stays = self.setup.has_directories and not self.setup.leave_on_close
+        if stays:
+            await self.heard()
         self.note(f"{name} stops")
         await self.sim.stop(name)
-        self.model.leave(name)
+        if not stays:
+            self.model.leave(name)
         self.model.kill(name)
 
     def crash(self, name):

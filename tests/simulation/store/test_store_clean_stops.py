@@ -163,8 +163,8 @@ async def test_a_merged_store_does_not_wait_for_a_retired_member(tmp_path):
 
 
 @pytest.mark.parametrize("missing", "abc")
-async def test_without_leave_on_close_any_two_members_serve_after_a_full_shutdown(tmp_path, missing):
-    async with machines_in(tmp_path, leave_on_close=False) as machines:
+async def test_any_two_members_serve_after_a_full_shutdown(tmp_path, missing):
+    async with machines_in(tmp_path) as machines:
         await machines.form("abc")
         for name in "abc":
             await machines.nodes.pop(name).aclose()
@@ -187,8 +187,8 @@ async def test_a_partition_that_begins_while_a_member_is_stopped_has_a_place_for
         assert await machines.causes("c") == set()
 
 
-async def test_without_leave_on_close_members_can_still_be_retired(tmp_path):
-    async with machines_in(tmp_path, leave_on_close=False) as machines:
+async def test_members_with_state_directories_can_be_retired(tmp_path):
+    async with machines_in(tmp_path) as machines:
         await machines.form("abc")
         await machines.nodes.pop("a").aclose(leave=True)
         await machines["b"].ring.leave()
