@@ -172,10 +172,10 @@ def _read(value: Any, types: tuple[Any, ...]) -> Any:
         return tuple(item for part in value.split(",") if (item := part.strip()))
     if str in types:
         return value
+    if bool in types and word != "none":  # "off" is False, even if the field may be None
+        return _BOOLEANS.get(word, value)
     if NoneType in types and word in _NONE:
         return None
-    if bool in types:
-        return _BOOLEANS.get(word, value)
     if float in types or int in types:
         return _read_number(value, is_whole=float not in types)
     if (cls := _table_of(types)) is not None:

@@ -32,7 +32,7 @@ async def test_a_loop_over_the_list_of_a_step_skips_no_order_in_its_retry():
 
     names = example("job-steps.md", "def charge_all", job=job, current_job=current_job)
     names.update(find_unpaid=find_unpaid, charge=charge)
-    async with Node("a@127.0.0.1:0", cookie=COOKIE) as node:
+    async with Node("a@127.0.0.1:0", cookie=COOKIE, database="memory") as node:
         node.jobs.work(names["charge_all"])
         handle = await node.jobs.enqueue(names["charge_all"])
         await handle.result(timeout=60)

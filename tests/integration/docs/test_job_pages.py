@@ -53,7 +53,7 @@ async def test_a_job_fails_and_is_found_with_the_commands_of_the_guides(start, t
 
 async def test_a_schedule_is_saved_and_removed_with_the_commands_of_the_guide(start, tmp_path):  # noqa: F811
     (tmp_path / "tasks.py").write_text("from clusterkit import job\n@job\ndef digest(user: int): ...")
-    worker = await start(*COMMAND, "--group", "shop", "jobs", "work", "tasks")
+    worker = await start(*COMMAND, "--group", "shop", "jobs", "work", "tasks", "--database", "memory")
     await worker.printed("runs 1 job")
 
     for words, variables in job_commands("schedules.md"):

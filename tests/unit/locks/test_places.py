@@ -1,5 +1,6 @@
 """Which clusters may keep their locks in a file of one machine."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -8,7 +9,7 @@ import pytest
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError
-from clusterkit.gossip.members import Member
+from clusterkit.gossip.members import Member, State
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.locks.places import META_KEY, LockPlace
 
@@ -51,6 +52,16 @@ def test_a_node_that_others_can_reach_is_refused_also_while_it_is_alone() -> Non
 def test_members_with_another_file_are_refused() -> None:
     with pytest.raises(ConfigError, match="b keeps its locks in another file"):
         place("a@127.0.0.1:1", "b@127.0.0.1:2", a="5f", b="07").check()
+
+
+def test_the_file_of_a_member_counts_until_its_process_has_ended() -> None:
+    found = place("a@127.0.0.1:1", "b@127.0.0.1:2", a="5f", b="07")
+    members: Any = found._node.ring.members
+    members[1] = replace(members[1], state=State.DOWN, why="does not answer")
+    with pytest.raises(ConfigError, match="b keeps its locks in another file"):
+        found.check()
+    members[1] = replace(members[1], why="connection refused")
+    found.check()
 
 
 def test_a_node_without_a_ring_is_refused() -> None:
