@@ -105,6 +105,8 @@ def example_of(page: Path) -> Example:
             holder = "async def hold():\n  async with node.lock('invoice:7'): held.set(); await asyncio.Event().wait()"
             steps = ("held = asyncio.Event()", *holder.splitlines(), "task = asyncio.create_task(hold())")
             return Example({}, "'shop'", (*steps, "await held.wait()"))
+        case "schedules.md":
+            return Example(node="'shop', database='memory'")
         case "scheduler.md":
             return Example({"tasks.toml": code(page.name, "[resize]"), "resize.py": "import signal; signal.pause()"})
         case "web.md":
