@@ -89,8 +89,8 @@ class PostgresTable(Table):
         self._tasks = Tasks("disposable")
         self._shrinking: asyncio.Task[None] | None = None
         server.limits[name] = size
-        self._reads = Lane(self._read_batch, server.explain, self._tasks)
-        self._additions = Lane(self._add_batch, server.explain, self._tasks)
+        self._reads = Lane(self._read_batch, server.explain, self._tasks, server.timeout)
+        self._additions = Lane(self._add_batch, server.explain, self._tasks, server.timeout)
 
     def _key(self, key: str) -> bytes:
         return self._first + key.encode()
@@ -177,6 +177,8 @@ class PostgresTable(Table):
         ttls = {queued.operation.key: queued.operation.ttl for queued in reversed(batch)}  # the first one creates it
         columns = [*map(self._key, fitting)], [*map(str, fitting.values())], [ttls[key] for key in fitting]
 
+        for queued in batch:
+            queued.executed = "maybe"  # if it times out while the statement runs
         try:
             rows = await self._write(fitting, _ADD_MANY, *columns, new_version())
         except (ClusterError, asyncio.CancelledError) as error:  # the lane would repeat the batch after a timeout

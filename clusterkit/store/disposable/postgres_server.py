@@ -17,6 +17,7 @@ from clusterkit.store.sql.lane import retry_delays
 from clusterkit.store.sql.postgres.connections import Connection, state_of
 from clusterkit.store.sql.postgres.dialect import PostgresDialect
 from clusterkit.store.sql.postgres.disposable_table import TABLE_NAME
+from clusterkit.store.sql.postgres.places import Places
 from clusterkit.store.sql.url import PostgresUrl
 
 TABLE = "{table}"
@@ -44,7 +45,7 @@ class Server:
         self._url, self._dialect, self.timeout = url, dialect, timeout
         self.limits: dict[str, int] = {}
         """The size in bytes of each store that this node has opened."""
-        self._places = asyncio.Semaphore(_PLACES)
+        self._places = Places(_PLACES)
         self._prefix = ""  # the schema of the other tables, because a later one in the path may be another program's
         self._running = 0
 

@@ -1,5 +1,6 @@
 """Runs the batches of a `clusterkit.store.sql.lane.Lane`: reads their rows, plans them, and commits the plans."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Any, TypeVar
 
@@ -8,7 +9,7 @@ from clusterkit.store.protocol.tickets import RepeatedWrite, needs_ticket, query
 from clusterkit.store.sql import additions
 from clusterkit.store.sql.assumptions import Assumptions
 from clusterkit.store.sql.dialect import LOAD, Attempt, Dialect, ServerDialect, Unavailable
-from clusterkit.store.sql.lane import QueuedOperation
+from clusterkit.store.sql.lane import Outdated, QueuedOperation
 from clusterkit.store.sql.plan import LOWEST, NOTHING_READ, Plan, Row, RowChange, Snapshot, keys_to_read, ticket_key
 
 T = TypeVar("T")
@@ -32,6 +33,7 @@ class Batches:
         self._on_commit = on_commit
         self._assumptions = Assumptions()
         self._in_doubt: list[bytes] = []  # the ids of attempts that may still commit
+        self._under_way: dict[asyncio.Event, Sequence[QueuedOperation]] = {}  # the writes of each attempt, by its end
 
     async def load(self, keys: Collection[str], requests: list[bytes]) -> Snapshot:
         """Read some keys, and which of some requests were applied."""
@@ -100,19 +102,30 @@ class Batches:
     ) -> T:
         """Try to commit a batch, and mark its operations as "maybe" executed if the outcome is unknown.
 
-        With a ``plan``, only the operations that write in that plan are marked.
+        With a ``plan``, only the operations that write in that plan are marked. Raises `Outdated`.
         """
+        if any(queued.has_timed_out for queued in batch):
+            raise Outdated
+        if plan is not None:
+            written = {change.request for change in plan.changes}
+            batch = [queued for queued in batch if queued.operation.request in written]
+
         attempt = Attempt(self._new_request())
+        for queued in batch:
+            queued.attempt = attempt
+        self._under_way[ended := asyncio.Event()] = batch
         try:
             return await commit(attempt)
         except BaseException:
             if not attempt.abandon():
                 self._in_doubt.append(attempt.id)
-                written = None if plan is None else {change.request for change in plan.changes}
                 for queued in batch:
-                    if written is None or queued.operation.request in written:
-                        queued.executed = "maybe"
+                    queued.executed = "maybe"
             raise
+        finally:
+            ended.set()
+            for queued in self._under_way.pop(ended):
+                queued.attempt = None
 
     async def add(self, batch: Sequence[QueuedOperation]) -> Sequence[Outcome]:
         """Run a batch of `clusterkit.store.counters.Addition`."""
@@ -158,6 +171,11 @@ class Batches:
         standby is visible although the standby lacks it, so its writes may be acknowledged only after a later commit
         has reached the standby.
         """
+        # A write that has timed out may be in a commit of another lane, and must not take effect after later writes.
+        for ended, batch in tuple(self._under_way.items()):
+            if any(queued.has_timed_out and queued.executed == "maybe" for queued in batch):
+                await ended.wait()
+
         for attempt_id in tuple(self._in_doubt):
             if not await self._record(attempt_id) and not (
                 (await self.load((), [attempt_id])).applied and await self._record(self._new_request())

@@ -38,7 +38,7 @@ class WriteCheck:
         self._new_request = new_request
         self._timeout = timeout
         self._tasks = Tasks("write check")
-        self._lane = Lane(write, explain, self._tasks)
+        self._lane = Lane(write, explain, self._tasks, timeout)
         self._test: asyncio.Task[None] | None = None
         self._is_repeating = False
         self._is_in_doubt = False  # whether a real write has failed since the last successful test

@@ -179,10 +179,11 @@ class PostgresDialect:
         return rows[0][0] if rows else None
 
     async def _call(self, attempt: Attempt, commit: _Commit, arguments: Sequence[Any], size: int = 0) -> _Rows | None:
-        """Commit a plan whose values have ``size`` bytes. Return None if another transaction was faster."""
+        """Commit a plan whose values have ``size`` bytes. Return None if it was abandoned or outrun."""
 
         async def call(connection: Connection) -> _Rows | None:
-            attempt.begin()
+            if not attempt.begin():
+                return None
             if self._tables.can_share and size <= sharing.MAX_SHARED:
                 rows = await self._share(connection, attempt, commit, arguments)
                 if rows is not None:

@@ -18,7 +18,7 @@ async def test_each_operation_of_a_failed_batch_gets_an_error_with_the_cause(cau
         raise cause
 
     tasks = Tasks("test")
-    lane = Lane(run, str, tasks)
+    lane = Lane(run, str, tasks, 60)
     futures = [lane.add(KeyOperation("get", 0, key), 60) for key in ("ada", "bob")]
     errors = await asyncio.gather(*futures, return_exceptions=True)
     await tasks.aclose()
