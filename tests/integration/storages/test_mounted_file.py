@@ -11,6 +11,7 @@ from itertools import count
 import pytest
 
 from clusterkit import LocalStore
+from tests.integration.support.store_members import release_environment, unpack_release
 
 UNSHARE = ["unshare", "--mount", *(["--map-root-user"] if os.geteuid() else [])]
 SERVICE = """
@@ -61,6 +62,12 @@ def volume(tmp_path):
     return volume
 
 
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    """The last release that opened such a file."""
+    return unpack_release("9a4a7f20", tmp_path_factory.mktemp("release"))
+
+
 @pytest.fixture
 def start(tmp_path, volume):
     """Return a function that starts a container which mounts "shop.db" or ".", or with None a process of the host."""
@@ -69,8 +76,8 @@ def start(tmp_path, volume):
     numbers = count()
     with ExitStack() as stack:
 
-        def start(mounted, kind="node"):
-            (app := tmp_path / f"my app {next(numbers)}").mkdir()
+        def start(mounted, kind="node", name="", release=None):
+            (app := tmp_path / f"my app {name or next(numbers)}").mkdir(exist_ok=True)
             (app / "shop.db").touch()
             command = [sys.executable, "-c", SERVICE, kind]
             if mounted is not None:
@@ -78,6 +85,7 @@ def start(tmp_path, volume):
                 command = [*UNSHARE, "sh", "-ec", script, volume, mounted, *command]
             pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
             variables = os.environ | {"CLUSTERKIT_LOCAL_DIR": f"{app} local"}
+            variables |= release_environment(release) if release else {}
             process = subprocess.Popen(command, cwd=app if mounted else volume, env=variables, text=True, **pipes)
             stack.enter_context(process)
             stack.callback(process.kill)
@@ -86,25 +94,23 @@ def start(tmp_path, volume):
         yield start
 
 
-@pytest.mark.parametrize(("first", "second"), [("shop.db", "shop.db"), ("shop.db", None), (".", "shop.db")])
-def test_a_second_log_is_refused_until_the_first_is_gone_and_nothing_is_lost(start, first, second):
-    running = start(first)
-    assert running.order() == 1
-    refused = start(second)
-    assert refused.greeting.startswith("in use: ")
-    assert "mount the folder" in refused.greeting
-    assert running.order() == 2
-    assert ("mount the folder" in running.stop()) == (first == "shop.db")
-    assert start(second).order() == 3
+@pytest.fixture(params=["node", "local"])
+def kind(request, volume):
+    async def create():
+        async with LocalStore(volume / "shop.db"):
+            pass
+
+    if request.param == "local":
+        (volume / "shop.db").unlink()
+        asyncio.run(create())
+    return request.param
 
 
-def test_the_command_line_gives_the_remedy_and_does_not_blame_the_url(start, volume):
-    assert start("shop.db").greeting == "open"
-    command = [sys.executable, "-m", "clusterkit", "jobs", "--database", "sqlite:///shop.db", "pause", "mail"]
-    done = subprocess.run(command, cwd=volume, capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode
-    assert "mount the folder" in done.stdout
-    assert "URL" not in done.stdout
+def test_a_file_without_its_folder_is_refused_and_left_alone(start, volume, kind):
+    before = (volume / "shop.db").read_bytes()
+    assert "mount the folder" in start("shop.db", kind).greeting
+    assert (volume / "shop.db").read_bytes() == before
+    assert start(".", kind).order() == 1
 
 
 def test_containers_with_the_folder_share_the_database_with_the_host(start):
@@ -113,22 +119,25 @@ def test_containers_with_the_folder_share_the_database_with_the_host(start):
     assert not any("mount" in service.stop() for service in services)
 
 
-def test_a_killed_container_keeps_nobody_out(start):
-    killed = start("shop.db")
-    assert killed.greeting == "open"
+@pytest.mark.slow
+def test_the_log_of_a_killed_container_is_saved_before_the_refusal(start, release, kind):
+    killed = start("shop.db", kind, "old", release)
+    assert [killed.order() for _ in range(3)] == [1, 2, 3]
     killed.process.kill()
     killed.process.wait()
-    assert start("shop.db").greeting == "open"
+    assert start("shop.db", kind, "old").greeting.endswith("mount the folder instead of the file")
+    assert start(".", kind).order() == 4
 
 
-def test_a_local_store_warns_too(start, volume):
-    async def create():
-        async with LocalStore(volume / "shop.db"):
-            pass
-
-    (volume / "shop.db").unlink()
-    asyncio.run(create())
-    running = start("shop.db", "local")
+@pytest.mark.slow
+def test_the_folder_is_refused_while_an_earlier_release_uses_another_log(start, release, volume):
+    running = start("shop.db", release=release)
     assert running.order() == 1
-    assert start("shop.db", "local").greeting.startswith("in use: ")
-    assert "mount the folder" in running.stop()
+    assert start(".").greeting.startswith("in use: ")
+    command = [sys.executable, "-m", "clusterkit", "jobs", "--database", "sqlite:///shop.db", "pause", "mail"]
+    done = subprocess.run(command, cwd=volume, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode
+    assert "mount the folder" in done.stdout
+    assert "URL" not in done.stdout
+    running.stop()
+    assert start(".").order() == 2

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from clusterkit import StoreError
 from clusterkit.disk import mounts
 
 ROOT = ("0:50", "/", "/")
@@ -19,7 +20,7 @@ def check(tmp_path, monkeypatch):
     def check(*rows, database="/app/shop.db"):
         lines = [f"30 29 {device} {root} {point} rw,relatime - ext4 /dev/sda1 rw\n" for device, root, point in rows]
         mounts._MOUNTS.write_bytes(os.fsencode("".join(lines)))
-        return mounts.check_mount(Path(database))
+        return mounts._separated_log(Path(database))
 
     return check
 
@@ -43,9 +44,9 @@ def beside(suffix):
         pytest.param([ROOT, ("0:4", "net:[4026531840]", "/run/a\rb")], id="a namespace, and a carriage return"),
     ],
 )
-def test_a_log_next_to_the_real_file_is_accepted_silently(check, caplog, rows):
+def test_a_log_next_to_the_real_file_is_accepted(check, rows):
     assert check(*rows) is None
-    assert not caplog.records
+    mounts.check_mount(Path("/app/shop.db"))
 
 
 @pytest.mark.parametrize(
@@ -58,22 +59,22 @@ def test_a_log_next_to_the_real_file_is_accepted_silently(check, caplog, rows):
         pytest.param([ROOT, ("8:1", "/app/shop.db", "/app/shop.db")], id="the same path on another disk"),
     ],
 )
-def test_a_separate_log_is_named_with_the_remedy(check, caplog, rows):
+def test_a_separate_log_is_refused_with_the_remedy(check, rows):
     assert check(*rows)
-    [record] = caplog.records
-    assert record.levelname == "WARNING"
-    assert "/app/shop.db" in record.message
-    assert "mount the folder" in record.message
+    with pytest.raises(StoreError, match="/app/shop.db .*mount the folder instead of the file$"):
+        mounts.check_mount(Path("/app/shop.db"))
 
 
 def test_the_result_tells_the_logs_of_containers_apart(check):
     assert check(ROOT, FILE) == check(ROOT, ("0:9", "/", "/proc"), FILE) != check(("0:51", "/", "/"), FILE)
 
 
-def test_escaped_and_undecodable_names_are_found_and_logged_as_text(check, caplog):
+def test_escaped_and_undecodable_names_are_found_and_shown_as_text(check):
     assert check(ROOT, (*FILE[:2], "/my\\040app\\134\\012\udcff/shop.db"), database="/my app\\\n\udcff/shop.db")
-    assert caplog.messages[0].startswith("/my app\\??/shop.db ")
+    with pytest.raises(StoreError) as refused:
+        mounts.check_mount(Path("/my app\\\n\udcff/shop.db"))
+    assert str(refused.value).startswith("/my app\\??/shop.db ")
 
 
 def test_a_system_without_the_list_has_no_separate_log(check, tmp_path):
-    assert mounts.check_mount(tmp_path / "shop.db") is None
+    assert mounts._separated_log(tmp_path / "shop.db") is None
