@@ -94,6 +94,7 @@ async def fill(url: str, jobs: int) -> None:
         [(summary,)] = db.execute(SUMMARY)
     else:
         db = await servers.library("asyncpg").connect(url)
+        await db.execute("SET search_path = clusterkit, public")
         summary = await db.fetchval(SUMMARY)
     counts: Counter[tuple[str, str, str]] = Counter()
     remaining, now, writer, pack = enumerate(records(jobs)), time.time(), os.urandom(8), Packer().pack

@@ -16,6 +16,8 @@ from clusterkit.testing.ports import hold_port
 
 PASSWORD = "p4ss-w0rd-of-the-tests"
 TIMEOUT = 120.0  # seconds
+OUR_TABLES = {"search_path": "clusterkit, public"}
+"""The ``server_settings`` with which a connection of asyncpg finds clusterkit's tables."""
 
 # A member that is stopped between preparing a statement and running it keeps a weak lock on the statement's tables. A
 # command that drops or alters them would wait for the member, whose event loop waits for the command.
@@ -97,7 +99,10 @@ class Postgres:
         return process.communicate(timeout=max(0, deadline - time.monotonic()))
 
     def sql(self, statement, database="postgres"):
-        """Run a statement as the administrator."""
+        """Run a statement as the administrator. It finds clusterkit's tables in ``clusterkit`` and in ``public``."""
+        if "clusterkit_" in statement and "COMMENT ON SCHEMA" not in statement:  # what `ddl` prints finds them itself
+            path = "clusterkit,public" if "clusterkit_meta" in statement else "public,clusterkit"
+            database = f"dbname={database} options=-csearch_path={path}"
         return self.run("psql", "-XAtq", "-v", "ON_ERROR_STOP=1", "-d", database, "-c", statement)
 
     def start(self):

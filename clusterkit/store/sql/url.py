@@ -245,7 +245,7 @@ def _unused_path(options: Mapping[str, str], of_service: str, environ: Mapping[s
     warning = (
         f"the search_path in {'the options of the service' if of_service else 'PGOPTIONS'} is not used, so deployments"
         " that differ only in it share clusterkit's tables. Add schema=NAME to the parameters of the URL: the schema"
-        " that has the tables now, usually public, to keep the data, or another one to start empty"
+        " that has the tables now, usually clusterkit or public, to keep the data, or another one to start empty"
     )
     return (warning,)
 

@@ -12,14 +12,14 @@ from clusterkit.contrib.limits import AsyncStorage
 from clusterkit.store.sql.postgres.connections import Connection
 from clusterkit.store.sql.postgres.tables import ddl
 from tests.support.nodes import QUICK
-from tests.support.postgres import database_name
+from tests.support.postgres import OUR_TABLES, database_name
 
 pytestmark = pytest.mark.parametrize("url", ["postgres"], indirect=True)
 
 
 @asynccontextmanager
 async def connected(url):
-    connection = await asyncpg.connect(url)
+    connection = await asyncpg.connect(url, server_settings=OUR_TABLES)
     try:
         yield connection
     finally:

@@ -108,7 +108,7 @@ def site(url, options):
     """Create every table that a node can have, and one of the application. Yield a connection of SQLAlchemy."""
     engine = create_engine(url.replace("postgresql:", "postgresql+psycopg:"))
     with engine.begin() as connection:
-        connection.execute(text("CREATE SCHEMA clusterkit; CREATE TABLE obsolete (id integer)"))
+        connection.execute(text("CREATE TABLE obsolete (id integer)"))
     with clusterkit.sync.Node("blog", database=url + options) as node, engine.begin() as connection:
         node.jobs.enqueue("export", 1)
         node.jobs.submit("export", [2], connection=connection)
@@ -126,23 +126,13 @@ def changes(connection, *, has_filter, **options):
     return {operation.table_name for operation in script.upgrade_ops.ops}
 
 
-@pytest.mark.parametrize("schema", ["", "clusterkit"])
+@pytest.mark.parametrize("schema", ["", "public"])
 def test_a_generated_migration_leaves_our_tables_alone(postgres, python, tmp_path, monkeypatch, schema):
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
     url = postgres.new_database()
     with site(url, schema and f"?schema={schema}") as connection:
-        postgres.sql(python("-m", "clusterkit", "store", "ddl", "--schema", schema or "public"), database_name(url))
+        postgres.sql(python("-m", "clusterkit", "store", "ddl"), database_name(url))
         assert len(changes(connection, has_filter=False, include_schemas=True)) >= 12
-        assert (changes(connection, has_filter=False) == {"obsolete"}) == bool(schema)
+        assert (changes(connection, has_filter=False) == {"obsolete"}) == (not schema)
         for include_schemas in (False, True):
             assert changes(connection, has_filter=True, include_schemas=include_schemas) == {"obsolete"}
-
-
-@pytest.mark.parametrize("page", ["hosting", "deployment", "postgresql"])
-def test_each_recipe_with_postgresql_names_a_schema_and_the_filter(page):
-    recipe = (ROOT / f"docs/operations/{page}.md").read_text()
-    assert "flask.md#alembic" in recipe
-    assert all(
-        "schema=clusterkit" in line
-        for line in re.findall(r"(?:CLUSTERKIT_DATABASE|=database)=\S*(?:postgresql:|DATABASE_URL).*", recipe)
-    )

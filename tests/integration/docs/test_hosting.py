@@ -17,7 +17,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 TASKS, APP, PROCFILE, SCRIPT, PRIVATE = (block.text for block in blocks_of(ROOT / "docs/operations/hosting.md"))
 DATABASE = f"postgres://shop:{PASSWORD}@db/shop"
-CREATE_SCHEMA = "CREATE SCHEMA clusterkit AUTHORIZATION shop"
 PORT = 8000
 
 
@@ -48,15 +47,14 @@ async def report_when(platform, name, job_id, condition):
 
 
 async def clusterkit_in(platform, name, *words):
-    command = ("env", f"CLUSTERKIT_DATABASE={DATABASE}?schema=clusterkit", "clusterkit", "--group", "shop")
+    command = ("env", f"CLUSTERKIT_DATABASE={DATABASE}", "clusterkit", "--group", "shop")
     return await platform.containers[name].run(*command, "-o", "table", *words)
 
 
 async def test_without_a_private_network_data_and_jobs_survive_a_deploy_and_a_killed_worker(tmp_path):
     web, worker = workloads(tmp_path)
     async with run_platform(tmp_path, containers=5) as platform:
-        with run_database(platform, "shop", "shop") as server:
-            server.sql(CREATE_SCHEMA, "shop")
+        with run_database(platform, "shop", "shop"):
             await platform.start(web, "old-web")
             await platform.start(worker, "old-worker")
             await platform.until_ready()
@@ -90,8 +88,7 @@ async def test_with_a_private_network_the_containers_form_one_ring(tmp_path):
     variables = dict(re.findall(r"^(\w+)=(\S+)", PRIVATE.replace("...", COOKIE.replace(" ", "-")), re.MULTILINE))
     web, worker = workloads(tmp_path, **variables)
     async with run_platform(tmp_path, containers=2) as platform:
-        with run_database(platform, "shop", "shop") as server:
-            server.sql(CREATE_SCHEMA, "shop")
+        with run_database(platform, "shop", "shop"):
             await platform.start(web, "web")
             await platform.start(worker, "worker")
             await platform.until_ready()

@@ -74,7 +74,7 @@ def arguments(request, tmp_path):
     else:
         options = {"database": f"sqlite:///{tmp_path}/shop.db"}
         if request.param == "postgresql":
-            database = request.getfixturevalue("server").new_database()
+            database = request.getfixturevalue("server").new_database(options="?schema=public")
             options = cookie | {"database": database, "config": {"discovery": "database"}}
         yield [(tmp_path / folder, "shop", options) for folder in ("one", "two")]
 

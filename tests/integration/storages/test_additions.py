@@ -130,7 +130,7 @@ async def test_increments_continue_when_the_function_disappears(postgres, make_s
     storage = make_storage("postgresql")
     [node] = await storage.start()
     await node.store("s").increment("key")
-    keep_out = "" if may_create else "ALTER SCHEMA public OWNER TO admin; GRANT USAGE ON SCHEMA public TO app;"
+    keep_out = "" if may_create else "ALTER SCHEMA clusterkit OWNER TO admin; GRANT USAGE ON SCHEMA clusterkit TO app;"
     postgres.sql(f"{keep_out} DROP FUNCTION clusterkit_add", database_name(storage.url))
     assert [await node.store("s").increment("key") for _ in range(2)] == [2, 3]
     assert node.database.can_add is may_create

@@ -85,10 +85,12 @@ async def test_a_backup_that_replaces_a_file_in_use_is_not_damaged(make_storage)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("selection", [[], ["--table=clusterkit_*"]])
+@pytest.mark.parametrize("selection", [[], ["--schema=clusterkit"], ["--table=clusterkit_*"]])
 @pytest.mark.parametrize("is_new_database", [False, True])
 async def test_a_dump_of_postgresql_restores(postgres, make_storage, selection, is_new_database):
     storage = make_storage("postgresql")
+    if "--table=clusterkit_*" in selection:
+        storage.url += "&schema=public"
     node = await fill(storage)
     postgres.run("pg_dump", "--format=custom", "--file=backup.dump", *selection, database_name(storage.url))
     await node.store("carts").put("000", "later")
@@ -110,6 +112,6 @@ async def test_a_node_starts_empty_after_all_tables_were_dropped_but_not_after_s
         await storage.start()
     assert refused.value.reason == "damaged"
     assert f"DROP TABLE IF EXISTS {TABLES}" in MANUAL
-    postgres.sql(f"DROP TABLE IF EXISTS {TABLES}", database_name(storage.url))
+    postgres.sql(f"SET search_path = clusterkit; DROP TABLE IF EXISTS {TABLES}", database_name(storage.url))
     [node] = await storage.start()
     await node.store("carts").put("000", "new", version="")

@@ -14,7 +14,7 @@ from clusterkit import Conflict, Node, NoQuorum, StoreError, Synced
 from clusterkit.store.sql.postgres.connections import Connection
 from tests.integration.storages.test_sqlite import check_sample
 from tests.support.nodes import QUICK, eventually
-from tests.support.postgres import PASSWORD, database_name
+from tests.support.postgres import OUR_TABLES, PASSWORD, database_name
 
 pytestmark = pytest.mark.slow
 
@@ -143,7 +143,7 @@ async def test_writes_and_watches_work_over_verified_tls(make_storage):
 async def test_a_foreign_lock_delays_writes_but_not_reads(make_storage):
     storage = make_storage("postgresql")
     [node] = await storage.start()
-    connection = await asyncpg.connect(storage.url)
+    connection = await asyncpg.connect(storage.url, server_settings=OUR_TABLES)
 
     async def next_attempts(after=frozenset()):
         """Return the transactions that wait for the lock, once there are some and all earlier ones have ended."""

@@ -14,7 +14,7 @@ from clusterkit.store.sql.opening import open_database
 from clusterkit.store.sql.postgres.connections import Connections
 from clusterkit.store.sql.url import parse_url
 from tests.support.nodes import QUICK
-from tests.support.postgres import database_name, run_postgres
+from tests.support.postgres import OUR_TABLES, database_name, run_postgres
 
 pytestmark = pytest.mark.slow
 
@@ -73,7 +73,7 @@ async def test_an_abandoned_statement_is_cancelled_on_the_server(postgres):
         f"SELECT count(*) FROM pg_stat_activity WHERE datname = '{database_name(url)}' AND wait_event_type = 'Lock'"
     )
     async with opened(url) as database:
-        administrator = await asyncpg.connect(url.partition("?")[0])
+        administrator = await asyncpg.connect(url.partition("?")[0], server_settings=OUR_TABLES)
         await administrator.execute("BEGIN; LOCK TABLE clusterkit_change, clusterkit_meta")
         try:
             for _ in range(8):

@@ -13,7 +13,7 @@ from clusterkit.store.sql.polls import POLL
 from clusterkit.store.sql.postgres.functions import ADD, COMMIT, COMMIT_ASSUMED
 from clusterkit.store.sql.postgres.tables import translate
 from clusterkit.store.sql.url import parse_url
-from tests.support.postgres import database_name
+from tests.support.postgres import OUR_TABLES, database_name
 
 pytestmark = pytest.mark.slow
 
@@ -76,7 +76,10 @@ async def test_work_stays_small_after_a_burst_and_during_a_long_transaction(post
     url = make_storage(kind).url
     database = await open_database(parse_url(url), Config(call_timeout=60))
     direct = url.partition("@")[0] + f"@127.0.0.1:{postgres.port}/" + url.rpartition("/")[2]
-    writer, report = await asyncpg.connect(direct), await asyncpg.connect(direct)
+    writer, report = (
+        await asyncpg.connect(direct, server_settings=OUR_TABLES),
+        await asyncpg.connect(direct, server_settings=OUR_TABLES),
+    )
     try:
         for table in ("entry", "change", "request"):
             await writer.execute(f"ALTER TABLE clusterkit_{table} SET (autovacuum_enabled = off)")

@@ -83,7 +83,7 @@ async def test_the_table_of_the_manual(postgres, request, route, monkeypatch):
 
         operations = {
             "`get`, `get_many`": [lambda: store.get("key"), lambda: store.get_many(["a", "b"])],
-            "`put`, `put_many`, `delete`, also with `version` or `ttl`": [
+            "`put`, `put_many`, `delete`, `delete_many`, also with `version` or `ttl`": [
                 lambda: store.put("key", 1),
                 lambda: store.put("key", 1, ttl=600),
                 lambda: store.put(f"new {next(numbers)}", 1, version=""),
@@ -92,6 +92,7 @@ async def test_the_table_of_the_manual(postgres, request, route, monkeypatch):
                 refused,
                 lambda: store.delete(next(old)),
                 lambda: store.delete("missing"),
+                lambda: store.delete_many(["missing", "absent"]),
             ],
             "`increment`, however many members share the key": [
                 lambda: store.increment("count"),

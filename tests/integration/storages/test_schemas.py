@@ -18,7 +18,7 @@ BLOG_FIRST = "&options=-csearch_path%3Dblog,public"
 
 
 class Server:
-    """A database with the schemas ``public`` and ``blog``."""
+    """A database with the schema ``blog``."""
 
     def __init__(self, postgres, url):
         self.url = url
@@ -49,20 +49,20 @@ async def print_ddl(*arguments):
 
 async def test_the_tables_of_another_ring_in_a_later_schema_are_refused(server):
     await server.visit("shop")
-    with pytest.raises(ConfigError, match="schema=public.*schema=blog"):
+    with pytest.raises(ConfigError, match="schema=clusterkit.*schema=blog"):
         await server.visit("blog", BLOG_FIRST)
-    with pytest.raises(ConfigError, match="schema=public"):
+    with pytest.raises(ConfigError, match="schema=clusterkit"):
         await Node("one@127.0.0.1:0", database=server.url + BLOG_FIRST, config=QUICK, cookie="c" * 32).open()
-    assert server.schemas() == ["public"]
+    assert server.schemas() == ["clusterkit"]
     assert await server.visit("blog", f"{BLOG_FIRST}&schema=blog") == 1
     assert await server.visit("blog", BLOG_FIRST) == 2
-    assert await server.visit("third", f"{BLOG_FIRST}&schema=public") == 2
+    assert await server.visit("third", f"{BLOG_FIRST}&schema=clusterkit") == 2
 
 
 async def test_a_ring_keeps_its_tables_when_a_schema_appears_before_them(server):
     await server.visit("shop")
     server.sql("CREATE SCHEMA AUTHORIZATION app")  # "$user" is first in the default search path
-    assert (await server.visit("shop"), server.schemas()) == (2, ["public"])
+    assert (await server.visit("shop"), server.schemas()) == (2, ["clusterkit"])
 
 
 async def test_a_ring_does_not_switch_to_tables_that_appear_before_its_own(server):
@@ -71,9 +71,9 @@ async def test_a_ring_does_not_switch_to_tables_that_appear_before_its_own(serve
     with pytest.raises(ConfigError, match="schema=app only after"):
         await server.visit("blog")
     assert await server.visit("blog", "&schema=app") == 1
-    with pytest.raises(ConfigError, match="'shop' has used.*schema=public"):
+    with pytest.raises(ConfigError, match="'shop' has used.*schema=clusterkit"):
         await server.visit("shop")
-    assert await server.visit("shop", "&schema=public") == 2
+    assert await server.visit("shop", "&schema=clusterkit") == 2
     assert await server.visit("blog") == 2
 
 
@@ -84,8 +84,9 @@ async def test_neither_does_a_node_that_joins_its_ring_later(server):
 
     await start()
     server.sql("CREATE SCHEMA AUTHORIZATION app")
+    server.sql("COMMENT ON SCHEMA app IS 'clusterkit: separate'")
     await start("&schema=app")
-    with pytest.raises(ConfigError, match="has used.*schema=public"):
+    with pytest.raises(ConfigError, match="has used.*schema=clusterkit"):
         await start()
 
 
@@ -111,13 +112,13 @@ async def test_a_lock_shows_that_an_earlier_release_has_used_the_tables(server):
     server.sql(r"DELETE FROM clusterkit_entry WHERE substr(key, 1, 3) = '\x000075'")
     with pytest.raises(ConfigError, match="schema="):
         await server.visit("sho", BLOG_FIRST)
-    assert (await server.visit("shop", BLOG_FIRST), server.schemas()) == (1, ["public"])
+    assert (await server.visit("shop", BLOG_FIRST), server.schemas()) == (1, ["clusterkit"])
 
 
 async def test_empty_tables_in_a_later_schema_are_used_at_every_start(server):
     server.sql(await print_ddl("--grant", "app"))
     assert [await server.visit("blog", BLOG_FIRST) for _ in range(2)] == [1, 2]
-    assert server.schemas() == ["public"]
+    assert server.schemas() == ["clusterkit"]
 
 
 async def test_a_role_that_may_not_create_starts_after_the_printed_statements(server):
@@ -132,11 +133,11 @@ async def test_a_role_that_may_not_create_starts_after_the_printed_statements(se
     assert [await server.visit("shop", f"&schema={schema}") for _ in range(2)] == [1, 2]
 
 
-async def test_behind_a_pooler_the_named_schema_must_be_in_the_search_path(postgres, make_storage):
+async def test_behind_a_pooler_the_named_schema_need_not_be_in_the_search_path(postgres, make_storage):
     server = Server(postgres, make_storage("pgbouncer").url)
-    with pytest.raises(ConfigError, match="ALTER ROLE"):
-        await server.visit("blog", "?schema=blog")
+    assert await server.visit("blog", "?schema=blog") == 1
     assert await server.visit("shop", "?schema=public&pgbouncer=true") == 1
+    assert server.schemas() == ["blog", "public"]
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "pgbouncer"])

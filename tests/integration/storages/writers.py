@@ -9,7 +9,7 @@ from clusterkit import Node
 from clusterkit.store.sql.postgres.dialect import _LONE
 from clusterkit.store.sql.postgres.functions import WRITE_LOCK
 from tests.support.nodes import QUICK
-from tests.support.postgres import TIMEOUT, database_name
+from tests.support.postgres import OUR_TABLES, TIMEOUT, database_name
 
 SEATS = 2
 """The first writers in a line, which leave no plans. The first of them leads."""
@@ -106,7 +106,9 @@ async def writers(server, urls, *, trigger="", config=QUICK):
         for node in nodes:
             node.database.write_check.is_active = False  # its test writes would get into the line
         place = {"host": str(server.folder), "port": server.port, "database": database_name(urls[0])}
-        admin = await asyncpg.connect(user="admin", server_settings={"synchronous_commit": "local"}, **place)
+        admin = await asyncpg.connect(
+            user="admin", server_settings={"synchronous_commit": "local", **OUR_TABLES}, **place
+        )
         stack.callback(admin.terminate)
         await admin.execute(_PROBE.format(trigger))
         made = Writers(nodes, admin)

@@ -62,7 +62,7 @@ async def test_a_driver(kind, kills, url, postgres):
         async with Node("shop", database=url, config=QUICK) as node:
             node.jobs.work(ship)
             await kill_applications(kind, by_socket, kills)
-            await check(node, connection, "clusterkit_outbox", kills)
+            await check(node, connection, "clusterkit.clusterkit_outbox", kills)
 
 
 @pytest.mark.timeout(1_800)

@@ -68,7 +68,7 @@ def query(url, statement, *values):
 
 
 async def drained(url, left=0):
-    await eventually(lambda: query(url, "SELECT count(*) FROM clusterkit_outbox") == [(left,)])
+    await eventually(lambda: query(url, "SELECT count(*) FROM clusterkit.clusterkit_outbox") == [(left,)])
 
 
 async def status(url):
@@ -163,8 +163,11 @@ async def test_an_unreadable_row_harms_only_itself(node, url, caplog):
     await commit(node.jobs, url, "first")
     await node.jobs.enqueue("other", id="taken")
     await commit(node.jobs, url, "has the id of another", id="taken")
-    query(url, "INSERT INTO clusterkit_outbox SELECT '0' || n, 'x' || n, '\\xc1' FROM generate_series(1, 250) AS n")
-    query(url, "INSERT INTO clusterkit_outbox VALUES ('00', 'bad', '\\x9102')")
+    query(
+        url,
+        "INSERT INTO clusterkit.clusterkit_outbox SELECT '0' || n, 'x' || n, '\\xc1' FROM generate_series(1, 250) AS n",
+    )
+    query(url, "INSERT INTO clusterkit.clusterkit_outbox VALUES ('00', 'bad', '\\x9102')")
     node.jobs.work(note)
     assert await (await commit(node.jobs, url, "last")).result(60) == "last"
     await drained(url, left=252)
@@ -323,7 +326,8 @@ async def test_it_continues_after_a_restart_of_the_server_and_after_the_table_wa
             await asyncio.to_thread(lambda: (server.stop(), server.start()))
             assert await (await commit(node.jobs, url, 2)).result(60) == 2
             await drained(url)
-            await asyncio.to_thread(query, url, "DROP TABLE clusterkit_outbox")  # the node may hold a lock on it
+            drop = "DROP TABLE clusterkit.clusterkit_outbox"
+            await asyncio.to_thread(query, url, drop)  # the node may hold a lock on it
             assert await (await commit(node.jobs, url, 3)).result(60) == 3
 
 

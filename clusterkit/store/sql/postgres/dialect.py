@@ -82,9 +82,7 @@ class PostgresDialect:
         try:
             if url.former is not None:
                 await self._check_former(type(self)(url.former, connect_timeout, user))
-            await self._connections.use(
-                lambda connection: self._tables.prepare(connection.raw, is_direct=connection.is_direct, creates=creates)
-            )
+            await self._connections.use(lambda connection: self._tables.prepare(connection, creates=creates))
         except BaseException:
             await self.aclose()
             raise
@@ -146,7 +144,7 @@ class PostgresDialect:
         return self._tables.can_add
 
     async def _set_up(self, connection: Connection) -> None:
-        await self._tables.configure(connection.raw, is_direct=connection.is_direct)
+        await self._tables.configure(connection)
         await self._tables.check(connection)
         self.local_host, self._is_direct = connection.local_host, connection.is_direct
 

@@ -1,6 +1,7 @@
 """The table in PostgreSQL into which applications insert jobs in their own transactions. It is created on first use."""
 
-from clusterkit.store.sql.postgres.tables import _quote
+from clusterkit.store.sql.postgres.own_schema import in_default_schema
+from clusterkit.store.sql.postgres.qualified import quote
 
 OUTBOX_TABLE_NAME = "clusterkit_outbox"
 OUTBOX_TABLE = f"""
@@ -12,6 +13,7 @@ CREATE TABLE IF NOT EXISTS {OUTBOX_TABLE_NAME} (
 
 def outbox_ddl(schema: str = "", role: str = "") -> str:
     """Return the statements that create the table, optionally in a given schema, and let a role use it."""
-    table = f"{_quote(schema)}.{OUTBOX_TABLE_NAME}" if schema else OUTBOX_TABLE_NAME
-    grant = f"\nGRANT SELECT, INSERT, UPDATE, DELETE ON {table} TO {_quote(role)};" if role else ""
-    return OUTBOX_TABLE.strip().replace(OUTBOX_TABLE_NAME, table) + grant
+    table = f"{quote(schema)}.{OUTBOX_TABLE_NAME}" if schema else OUTBOX_TABLE_NAME
+    grant = f"\nGRANT SELECT, INSERT, UPDATE, DELETE ON {table} TO {quote(role)};" if role else ""
+    statements = OUTBOX_TABLE.strip().replace(OUTBOX_TABLE_NAME, table) + grant
+    return statements if schema else in_default_schema(statements, role)

@@ -247,6 +247,7 @@ _SHARE_DEFINITION = f"""{_PROCEDURE}(
     INOUT outcome text, INOUT answers bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
+    own_path text := current_setting('search_path');  -- the caller may have set it only for its transaction
     own_terms text;
     seat integer;
     own_ticket bigint;
@@ -255,6 +256,7 @@ BEGIN
         IF current_setting('transaction_isolation') <> 'read committed' THEN
             COMMIT;
             SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+            PERFORM set_config('search_path', own_path, true);
         END IF;
         own_terms := {_TERMS};
         PERFORM set_config('lock_timeout', '2s', true);
@@ -268,6 +270,7 @@ BEGIN
                 {", ".join(_names(_FIELDS)[8:])}
             );
             COMMIT AND CHAIN;
+            PERFORM set_config('search_path', own_path, true);
             SELECT * FROM clusterkit_follow(own_terms, own_ticket) INTO outcome, answers;
         END IF;
     END IF;
@@ -314,12 +317,15 @@ CAN_SHARE = f"""(
     WHERE oid = to_regclass('{_TABLE}') AND relnamespace = {_HOME} AND has_table_privilege(oid, privilege)
 ) = 4 AND has_table_privilege(to_regclass('clusterkit_request'), 'UPDATE') IS TRUE AND (
     SELECT count(*) FROM pg_proc WHERE proname IN {(*_FUNCTIONS, _PROCEDURE)} AND pronamespace = {_HOME}
-        AND pg_function_is_visible(oid) AND has_function_privilege(oid, 'EXECUTE')
+        AND oid IN ({", ".join(f"to_regproc('{name}')" for name in (*_FUNCTIONS, _PROCEDURE))})
+        AND has_function_privilege(oid, 'EXECUTE')
+        AND (proname <> '{_PROCEDURE}' OR pg_function_is_visible(oid) OR strpos(prosrc, 'own_path') > 0)
         AND (proname <> 'clusterkit_lead' OR strpos(prosrc, 'pg_try_advisory_xact_lock_shared') > 0)
 ) = {len(_FUNCTIONS) + 1}"""
 """Whether the table and the routines are next to the other tables, and this role may use them.
 
-A ``clusterkit_lead`` that tests tickets in exclusive mode counts as missing, and so is replaced.
+A ``clusterkit_lead`` that tests tickets in exclusive mode counts as missing, and so is replaced. So does a
+``clusterkit_share`` that forgets the search path at a commit, unless its schema is in the session's path.
 """
 
 HAS_STANDBY = _DURABLE

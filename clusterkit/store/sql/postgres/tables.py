@@ -1,12 +1,13 @@
 r"""The tables of clusterkit in PostgreSQL, and how they and their functions are found or created.
 
-The tables belong to the schema that the URL names, or else to the first one of the search path. If only a later schema has
+The tables belong to the schema that the URL names, or else to the first one of the search path, in which the schema of
+`clusterkit.store.sql.postgres.own_schema` stands in for ``public``. If only a later schema has
 them, they may be another application's. A node ignores them if its role may not write them. Otherwise it uses them
 only if they are empty or its ring has used them before. For that, each ring leaves the row ``\0\0u<ring>`` in
 ``clusterkit_entry``, outside of the change log.
 
-Tables may also appear in an earlier schema than the schema that a ring uses. A running node keeps its schema first in
-the search path, and a node that starts refuses the earlier tables if only the later ones have its ring's row.
+A running node keeps its schema, even if tables appear in an earlier one. A node that starts refuses a schema that its
+ring has not used while another schema has the ring's data, unless the schema's comment says that this is intended.
 
 A member adds all optional parts when it opens, whether it will use them or not, because a table that appeared later
 would stop logical replication. While it runs, it only brings back those that a restore or a DROP has removed.
@@ -21,12 +22,21 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from clusterkit.errors import ConfigError, StoreError
-from clusterkit.store.sql.dialect import SCHEMA_VERSION, Unavailable, check_schema, key_range
+from clusterkit.store.sql.dialect import SCHEMA_VERSION, Unavailable, check_schema
 from clusterkit.store.sql.job_tables import QUEUE_TABLES, TIME_TABLES, postgres_job_schema
 from clusterkit.store.sql.plan import REGISTER
 from clusterkit.store.sql.postgres import disposable_table as disposable
 from clusterkit.store.sql.postgres.functions import FORMER_LOCK, FUNCTION_NAMES, create_functions
+from clusterkit.store.sql.postgres.own_schema import (
+    CLAIM,
+    HAS_TYPE,
+    IS_DEFAULT,
+    OWN_SCHEMA,
+    TAKE_TURNS,
+    in_default_schema,
+)
 from clusterkit.store.sql.postgres.parts import AS_OWNER, Part
+from clusterkit.store.sql.postgres.qualified import Qualified, put_first, qualify, quote
 from clusterkit.store.sql.postgres.sharing import CAN_SHARE, HAS_STANDBY, SHARING
 from clusterkit.store.sql.records import MEMBER
 from clusterkit.store.sql.url import PostgresUrl
@@ -47,26 +57,37 @@ _OPTIONAL_TABLES = (
     Part((disposable.TABLE_NAME,), disposable.create_table),
 )
 _OPTIONAL_NAMES = tuple(name for part in _OPTIONAL_TABLES for name in part.tables)
-_TAKE_TURNS = "SELECT pg_advisory_xact_lock(x'636b6462'::bigint);"
+_TAKE_TURNS = f"SELECT {TAKE_TURNS};"
+_SEPARATE = "'clusterkit: separate'"
+_PATH = f"""
+    SELECT current_schemas(false)::text[], {IS_DEFAULT},
+        ARRAY(SELECT nspname::text FROM pg_namespace WHERE obj_description(oid, 'pg_namespace') = {_SEPARATE}),
+        ARRAY(SELECT nspname::text FROM pg_namespace WHERE nspname = ANY($1) AND has_schema_privilege(oid, 'USAGE'))"""
+"""The search path, `IS_DEFAULT`, the schemas with the comment `_SEPARATE`, and the usable ones among ``$1``."""
 _OBJECTS = f"""
-    SELECT nspname::text, name::text, is_usable FROM pg_namespace JOIN (
-        SELECT relnamespace, relname, has_table_privilege(oid, 'INSERT') FROM pg_class WHERE relname IN {_TABLE_NAMES}
+    SELECT nspname::text, name::text, is_usable AND has_schema_privilege(oid, 'USAGE') FROM pg_namespace JOIN (
+        SELECT relnamespace, relname, has_table_privilege(oid, 'INSERT') AND has_table_privilege(oid, 'SELECT')
+        FROM pg_class WHERE relname IN {_TABLE_NAMES} AND relkind <> 'c'
         UNION ALL SELECT pronamespace, proname, false FROM pg_proc WHERE proname = 'clusterkit_commit'
-    ) AS object (namespace, name, is_usable) ON namespace = oid
-    WHERE nspname = ANY(current_schemas(false)) ORDER BY array_position(current_schemas(false), nspname)"""
-"""The schema and name of our tables and function in the order of the search path, and whether this role may write each."""
+    ) AS object (namespace, name, is_usable) ON namespace = oid ORDER BY nspname"""
+"""The schema and name of our tables and function in the whole database, and whether this role may write each."""
 _USED_BY = "\0\0u"
 _FOUND_WITHOUT_RING = f"{_USED_BY}\1"
 """The row left by nodes that know no ring yet and name no schema.
 
 All such nodes share this row, so it gives no right to use the tables of a later schema.
 """
-_HAS_KEYS = "SELECT EXISTS (SELECT FROM {}clusterkit_entry WHERE key >= $1 AND key < $2)"
-"""Whether there is a key from ``$1`` to before ``$2``."""
-_IS_EMPTY = """
-    SELECT NOT EXISTS (SELECT FROM clusterkit_change)
-        AND NOT EXISTS (SELECT FROM clusterkit_entry WHERE key < $1 OR key >= $2)"""
-"""Whether nothing was written, apart from the keys from ``$1`` to before ``$2``."""
+_HAS_KEYS = """
+    SELECT EXISTS (
+        SELECT FROM unnest($1::bytea[]) AS prefix
+        WHERE (SELECT true FROM clusterkit_entry WHERE key >= prefix AND key < prefix || decode('ff', 'hex') LIMIT 1)
+    )"""
+"""Whether a key begins with one of the prefixes ``$1``."""
+_HAS_DATA = """
+    SELECT EXISTS (SELECT FROM clusterkit_change) OR EXISTS (
+        SELECT FROM clusterkit_entry WHERE key < decode('000075', 'hex') OR key >= decode('000076', 'hex')
+    )"""
+"""Whether anything was written, apart from the rows of `_USED_BY`."""
 _NOTE_USE = "INSERT INTO clusterkit_entry VALUES ($1, '', NULL, '') ON CONFLICT DO NOTHING"
 """Leaves the row ``$1`` of a ring."""
 # Also the schema of the function that commits, whether it is current, and whether the one that adds is next to it.
@@ -132,6 +153,8 @@ class _Found(NamedTuple):
     """The objects of clusterkit that ``home`` has."""
     hidden: list[str]
     """Later schemas with tables that the role could use too."""
+    others: list[str]
+    """All schemas with such tables, unless ``home`` is marked as separate from them."""
 
 
 class Tables:
@@ -144,7 +167,7 @@ class Tables:
         self._url = url
         self._ring = ring
         self._id: str | None = None  # in clusterkit_meta
-        self._pin = ""  # the statement that puts their schema first in the search path
+        self._home = ""  # their schema, once it is known
         self._may_replace = ring is not None  # the functions; False after the server has refused that
         self._may_add = set() if ring is None else {*_OPTIONAL_TABLES, SHARING}  # without those that have failed
         self.can_add = False
@@ -157,64 +180,87 @@ class Tables:
         self.lineage = ""
         """An id that is the same for all copies of the database."""
 
-    async def configure(self, raw: Any, *, is_direct: bool) -> None:
-        """Set the planner options and the search path of a new connection.
+    async def configure(self, connection: "Connection") -> None:
+        """Set the planner options of a connection, and keep it to the schema of the tables.
 
         Behind a pooler nothing is set, because other programs would inherit it.
         """
-        if is_direct:
-            schema = self._url.schema
-            await raw.execute(_PLANNER + _WARNINGS + (f"SET search_path = {_quote(schema)}" if schema else self._pin))
+        if connection.is_direct:
+            pin = f"SELECT {put_first(self._home, is_local=False)}" if self._home else ""
+            only = f"SET search_path = {quote(self._url.schema)}" if self._url.schema else ""
+            await connection.raw.execute(_PLANNER + _WARNINGS + (only or pin))
+        elif self._home:
+            connection.session = Qualified(connection.raw, self._home)
 
     async def _find(self, raw: Any) -> _Found:
-        first, objects = await raw.fetchval("SELECT current_schema()::text"), await raw.fetch(_OBJECTS)
+        """Find the schema of the tables. It is empty if the role may not use the schema that they belong to."""
         named = self._url.schema
-        homes = (
+        path, has_default, separate, usable = await raw.fetchrow(_PATH, [named, OWN_SCHEMA])
+        if named:
+            path = [named]
+        elif has_default and "public" in path:
+            path.insert(path.index("public"), OWN_SCHEMA)
+        first, objects = next(iter(path), ""), await raw.fetch(_OBJECTS)
+        if first in (named, OWN_SCHEMA) and first not in usable:
+            return _Found(first, "", set(), [], [])
+
+        homes = {
             schema for schema, name, is_usable in objects if is_usable or (schema == first and name in _TABLE_NAMES)
+        }
+        home = next((schema for schema in path if schema in homes), first)
+        present = {name for schema, name, _ in objects if schema == home}
+        tables = {(schema, name) for schema, name, is_usable in objects if is_usable and schema != home}
+        others = sorted(
+            schema for schema, name in tables if name == "clusterkit_entry" and (schema, "clusterkit_change") in tables
         )
-        home = first if named == first else next(homes, first)
-        hidden = [
-            schema for schema, name, is_usable in objects if is_usable and name == "clusterkit_entry" and schema != home
-        ]
-        return _Found(first, home, {name for schema, name, _ in objects if schema == home}, hidden)
+        hidden = [schema for schema in path if schema in others]
+        return _Found(first, home, present, hidden, hidden if home in separate else others)
 
     async def find_use(self, raw: Any) -> Use:
         """Return what the tables show about their users, without creating them."""
-        _, home, present, _ = await self._find(raw)
-        if not present.issuperset(_TABLE_NAMES) or self._url.schema not in ("", home):
+        found = await self._find(raw)
+        if not found.present.issuperset(_TABLE_NAMES):
             return Use("", "", has_data=False, is_own=False, is_foreign=False)
-        is_own = not self._ring or await self._has_row_of_ring(raw)
+        raw = Qualified(raw, found.home)
+        is_own = not self._ring or await _has_keys(raw, *self._rows_of_ring())
         meta = await raw.fetchrow(_META)
         return Use(
             _identity_of(meta),
             meta["database"],
-            has_data=not await raw.fetchval(_IS_EMPTY, *key_range(_USED_BY)),
+            has_data=await _has_data(raw),
             is_own=is_own,
             is_foreign=not is_own and await _has_keys(raw, _USED_BY),
         )
 
-    async def prepare(self, raw: Any, *, is_direct: bool, creates: bool = True) -> None:
+    async def prepare(self, connection: "Connection", *, creates: bool = True) -> None:
         """Find the tables, or with ``creates`` make them. Raises `StoreError` and `ConfigError`."""
-        first, home, present, hidden = await self._find(raw)
         named = self._url.schema
-        if named and home != named:
-            raise ConfigError(
-                f"schema={named} of {self._url} does not exist, or the role may not use it. Behind a pooler it must"
-                " also be first in the role's search path: see ALTER ROLE ... SET search_path"
+        if creates and not named:
+            await connection.raw.execute(CLAIM)
+        first, home, present, *_ = found = await self._find(connection.raw)
+        if named and not home:
+            raise ConfigError(f"schema={named} of {self._url} does not exist, or the role may not use it")
+        if not home:
+            raise StoreError(
+                f"the role of {self._url} may not use {repr(first) if first else 'any schema of its search path'}:"
+                " let an administrator run what `clusterkit store ddl --grant <role>` prints"
             )
         if not creates and present.isdisjoint(_TABLE_NAMES):
             raise StoreError(
                 f"{self._url} has no tables of clusterkit in the schema {home!r}, so no member has used it"
             )
+        if self._ring is not None and found.others:
+            await self._check_others(connection.raw, found)
 
+        self._home = home
+        await self.configure(connection)
+        raw = connection.session
         await self._create_missing(raw, present)
         version, self._id, *_ = meta = await raw.fetchrow(_META)
         check_schema(version, self._url)
 
         # Unless the URL names the schema, the search path may lead to tables that are not this ring's.
-        if hidden and not named and self._ring is not None:
-            await self._check_hidden(raw, home, hidden)
-        is_borrowed = not named and home != first
+        is_borrowed = home != first
         if is_borrowed and not await self._may_borrow(raw):
             raise ConfigError(
                 f"{self._url} has no tables of clusterkit in {first!r}, the first schema of its search path. Those in"
@@ -230,31 +276,33 @@ class Tables:
             row = f"{_USED_BY}{self._ring}\0" if self._ring or is_borrowed else _FOUND_WITHOUT_RING
             if not await _has_keys(raw, row):  # so later starts need no write, which might have to wait
                 await _execute_unless(_NOT_WRITABLE, raw, _NOTE_USE, row.encode())
-
-        # Keep this schema first in the search path, even if tables appear in an earlier schema later.
-        if is_direct and not named:
-            await raw.execute(_put_first(home))
-            self._pin = _put_first(home)
         self.identity, self.lineage = _identity_of(meta), sha256(str(self._id).encode()).hexdigest()
 
-    async def _check_hidden(self, raw: Any, home: str, hidden: list[str]) -> None:
-        """Raise `ConfigError` if the ring has not used the tables in ``home``, but has used those in a later schema."""
+    async def _check_others(self, raw: Any, found: _Found) -> None:
+        """Raise `ConfigError` if the ring has not used the tables in its schema, but has used those in another one."""
+        home, rows = found.home, self._rows_of_ring() + ([] if self._ring else [_FOUND_WITHOUT_RING])
+        if found.present.issuperset(_TABLE_NAMES):
+            here = Qualified(raw, home)
+            # A node without a ring leaves no row in a schema that it names.
+            if await _has_keys(here, *rows) or (not self._ring and self._url.schema and await _has_data(here)):
+                return
 
-        async def has_used(schema: str) -> bool:
-            prefix = f"{_quote(schema)}."
-            is_found = not self._ring and await _has_keys(raw, _FOUND_WITHOUT_RING, prefix)
-            return is_found or await self._has_row_of_ring(raw, prefix)
-
-        if await has_used(home):
+        # It is one statement, because a database may have a schema for each of many tenants.
+        questions = (
+            qualify(f"SELECT {number} WHERE ({_HAS_KEYS}) AND ({schema in found.hidden} OR ({_HAS_DATA}))", schema)
+            for number, schema in enumerate(found.others)
+        )
+        if (number := await raw.fetchval(" UNION ALL ".join(questions), [row.encode() for row in rows])) is None:
             return
-        for schema in hidden:
-            if await has_used(schema):
-                who = f"ring {self._ring!r}" if self._ring else "a node without a ring, like this one,"
-                raise ConfigError(
-                    f"{who} has used the tables of clusterkit in the schema {schema!r} of {self._url}, but the search"
-                    f" path now leads to other tables in {home!r}. To keep its data, add schema={schema} to the"
-                    f" parameters of the URL. To use the other tables instead, add schema={home}"
-                )
+        schema = found.others[number]
+        who = f"ring {self._ring!r}" if self._ring else "a node without a ring, like this one,"
+        mark = f"run COMMENT ON SCHEMA {quote(home)} IS {_SEPARATE}"
+        raise ConfigError(
+            f"{who} has used the tables of clusterkit in the schema {schema!r} of {self._url}, but its settings now"
+            f" lead to {home!r}. To keep its data, put schema={schema} into the parameters of the URL. If this is"
+            f" another site, such as staging, or is meant to start without that data, {mark}"
+            + (f", and add schema={home}" if schema in found.hidden else "")
+        )
 
     async def _create_missing(self, raw: Any, present: set[str]) -> None:
         missing = [name for name in _TABLE_NAMES if name not in present]
@@ -265,6 +313,12 @@ class Tables:
                 f"{self._url} lacks {', '.join(missing)}: restore all tables of clusterkit from one backup, or drop"
                 " the others too to start empty",
                 reason="damaged",
+            )
+        if missing and self._home == "public" and (await raw.fetchrow(f"SELECT {HAS_TYPE}"))[0]:
+            raise ConfigError(
+                f"{self._url} has its tables in the schema {OWN_SCHEMA!r}, and not in 'public'. Put"
+                f" schema={OWN_SCHEMA} into the parameters of the URL, or name another schema for a separate site. If"
+                " you have dropped that schema on purpose, also run DROP TYPE public.clusterkit_meta"
             )
         if statements := (_schema() if missing else "") + (
             "" if "clusterkit_commit" in present else create_functions()
@@ -337,15 +391,14 @@ class Tables:
         A client always may. A member may if the tables are empty, or have a row of its ring. A row of one of its locks
         is enough.
         """
-        if self._ring is None or await raw.fetchval(_IS_EMPTY, *key_range(_USED_BY)):
-            return True
-        return await self._has_row_of_ring(raw)
+        return self._ring is None or not await _has_data(raw) or await _has_keys(raw, *self._rows_of_ring())
 
-    async def _has_row_of_ring(self, raw: Any, schema: str = "") -> bool:
+    def _rows_of_ring(self) -> list[str]:
+        """Return the prefixes of the keys which show that this node's ring has used some tables."""
         prefixes = [f"{_USED_BY}{self._ring}\0"]
         if self._ring:
             prefixes += f"{MEMBER}{self._ring}\0", f"{REGISTER}lock/{self._ring}/"
-        return any([await _has_keys(raw, prefix, schema) for prefix in prefixes])
+        return prefixes
 
     async def check(self, connection: "Connection") -> None:
         """Raise `StoreError` unless a connection leads to the tables that `prepare` found, or to a copy of them."""
@@ -357,7 +410,7 @@ class Tables:
         if meta["id"] != self._id:
             raise StoreError(f"{self._url} has become another database since this node started: restart the node")
         self.identity = _identity_of(meta)
-        await self._update(connection.raw, meta)
+        await self._update(connection.session, meta)
 
 
 async def _add(raw: Any, part: Part) -> Any:
@@ -371,9 +424,12 @@ async def _add(raw: Any, part: Part) -> Any:
     return await _execute_unless(_CANNOT_ADD, raw, _TAKE_TURNS + part.add())
 
 
-async def _has_keys(raw: Any, prefix: str, schema: str = "") -> bool:
-    """Return whether a key begins with a prefix. ``schema`` is quoted and ends in a dot."""
-    return bool(await raw.fetchval(_HAS_KEYS.format(schema), *key_range(prefix)))
+async def _has_keys(raw: Any, *prefixes: str) -> bool:
+    return bool((await raw.fetchrow(_HAS_KEYS, [prefix.encode() for prefix in prefixes]))[0])
+
+
+async def _has_data(raw: Any) -> bool:
+    return bool((await raw.fetchrow(_HAS_DATA))[0])
 
 
 def _identity_of(meta: Any) -> str:
@@ -384,15 +440,15 @@ def _identity_of(meta: Any) -> str:
 
 def ddl(schema: str = "", role: str = "") -> str:
     """Return the statements that create what is missing, optionally in a given schema, and let a role use it."""
-    prefix = f"{_quote(schema)}." if schema else ""
+    prefix = f"{quote(schema)}." if schema else ""
     required = Part(_TABLE_NAMES, lambda at: _schema(at, is_repeatable=True) + create_functions(at), FUNCTION_NAMES)
     parts = (required, *_OPTIONAL_TABLES, SHARING)
     statements = [part.create(prefix).strip() for part in parts]
     if role:
         grants = [grant for part in parts for grant in part.privileges(prefix)]
-        grants += [f"USAGE ON SCHEMA {_quote(schema)}"] if schema else []
-        statements += (f"GRANT {grant} TO {_quote(role)};" for grant in grants)
-    return "\n".join(statements)
+        grants += [f"USAGE ON SCHEMA {quote(schema)}"] if schema else []
+        statements += (f"GRANT {grant} TO {quote(role)};" for grant in grants)
+    return "\n".join(statements) if schema else in_default_schema("\n".join(statements), role)
 
 
 async def _execute_unless(states: tuple[str, ...], raw: Any, sql: str, *arguments: Any) -> Any:
@@ -404,16 +460,6 @@ async def _execute_unless(states: tuple[str, ...], raw: Any, sql: str, *argument
             raise
         return error
     return None
-
-
-def _put_first(schema: str) -> str:
-    """Return the statement that puts a schema before the search path. It has no parameter, so others can be sent with it."""
-    name = f"convert_from(decode('{_quote(schema).encode().hex()}', 'hex'), 'UTF8')"
-    return f"SELECT set_config('search_path', {name} || ', ' || current_setting('search_path'), false)"
-
-
-def _quote(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
 
 
 @lru_cache
