@@ -23,7 +23,8 @@ Storage: TypeAlias = Path | Literal["memory", ""]
 
 def storage_of(node: Host) -> Path | str:
     """Return the `Storage` of a `Node`, which lower layers know only as a `Host`, or else the implied one."""
-    return getattr(node, "storage", "") or os.environ.get(IMPLIED, "")
+    named: Storage = vars(node)["_settings"].storage
+    return named or os.environ.get(IMPLIED, "")
 
 
 def check_storage(node: Host, subject: str) -> None:

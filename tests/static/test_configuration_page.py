@@ -25,7 +25,8 @@ def test_the_table_lists_every_variable_that_the_package_reads() -> None:
     for_workers = {"CLUSTERKIT_AGENT", "CLUSTERKIT_TASK", "CLUSTERKIT_WORKER"}  # an agent sets them
     of_config = {"CLUSTERKIT_VOTERS", "CLUSTERKIT_WEIGHT", "CLUSTERKIT_ENCRYPTION"}  # the page has one rule for them
     of_django = {"CLUSTERKIT_TEST_JOBS", "CLUSTERKIT_TEST_STORAGE"}  # a setting, and what a test run tells its workers
+    of_tests = {"CLUSTERKIT_TEST_KEEPS"}  # the storage that the plugin and a ProcessCluster imply
     refused = {"CLUSTERKIT_REJOIN"}  # a former setting
-    assert named - refused - for_the_shell - for_workers - of_config - of_django == set(
+    assert named - refused - for_the_shell - for_workers - of_config - of_django - of_tests == set(
         re.findall(r"`(CLUSTERKIT_[A-Z_]+)`", table())
     )
