@@ -29,7 +29,7 @@ from typing import Any, Protocol, TypeVar
 from clusterkit.core.foreign_errors import name_of
 from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs.declaring.control import FailJob, SoftTimeout
-from clusterkit.jobs.model.history import Blame, End, Overview, Step
+from clusterkit.jobs.model.history import Blame, End, Overview, Step, earliest_after
 from clusterkit.jobs.model.step_order import QUIET, StepOrder
 from clusterkit.jobs.running.blame import Failures
 from clusterkit.jobs.running.branches import Branches
@@ -374,8 +374,9 @@ class Run:
             if awaited.give_up() and call.takes_turns:
                 self._branches.poll()
             raise
-        if end is not None and 0 < RUNS_SINCE.get() < end.at:  # no run has got past this wait any earlier
-            RUNS_SINCE.set(end.at)
+        assert self._overview is not None
+        if end is not None and (since := RUNS_SINCE.get()):
+            RUNS_SINCE.set(earliest_after(stored, end.at, since, is_retried=self._overview.is_retried))
         if end is None or end.error:
             raise self._failure(call, end.error if end and end.error else unpack_failure(stored.exception))
         return self._require(awaited.result, stored, end)

@@ -126,7 +126,8 @@ class StepStore:
                 steps = {} if is_new else await Families(self._table).stored_steps(self._job.generation)
                 start = len(self._key(""))
                 self._unread = {key[start:]: self._remember(key[start:], step) for key, step in steps.items()}
-        return overview_of(self._steps, self._job.record.due, self._job.max_payload)
+        record = self._job.record
+        return overview_of(self._steps, record.due, self._job.max_payload)._replace(is_retried=record.is_retried)
 
     async def find(self, key: str) -> tuple[Step | None, bool]:
         """Return a stored step, and whether the worker is stopping. This is the first operation for each step."""

@@ -1,6 +1,7 @@
 """An idempotent call expires ``keep`` seconds after its job can first have made it."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -79,6 +80,60 @@ async def test_a_call_before_a_wait_is_answered_only_from_its_receipt(seconds, r
         return balance
 
     assert await run(patient) == (result, 1)
+
+
+async def retry_by_hand(before_the_failure, after_the_failure):
+    """Let a job fail, and retry it when its receipts have expired. Return its final state, and Ada's balance."""
+
+    @job(retries=0)
+    async def child() -> None:
+        if not is_repaired:
+            raise OSError
+
+    @job(retries=0)
+    async def pay() -> None:
+        await before_the_failure(current_job(), child, is_repaired)
+        await child()
+        await after_the_failure(current_job())
+
+    async with SimCluster(1) as sim:
+        accounts, is_repaired = sim["a"].actors(Account), False
+        sim["a"].jobs.work(pay, child)
+        handle = await sim["a"].jobs.enqueue(pay)
+        with pytest.raises(JobFailed, match="OSError"):
+            await handle.result()
+        await asyncio.sleep(KEEP + 700)
+
+        is_repaired = True
+        await handle.retry()
+        with suppress(JobFailed):
+            await handle.result()
+        return (await handle.info()).state, await accounts["ada"].deposit(0)
+
+
+@pytest.mark.parametrize("wait", ["timeout", "child", "added by a deploy"])
+async def test_a_wait_that_a_late_retry_starts_does_not_let_a_call_run_again(wait):
+    async def wait_and_deposit(run, child, is_repaired):
+        with suppress(TimeoutError, JobFailed):
+            if wait == "timeout":
+                await run.wait("veto", timeout=10)
+            elif wait == "child":
+                await run.call("check", child)
+            elif is_repaired:
+                await run.sleep("pause", 10)
+        await deposit()
+
+    assert await retry_by_hand(wait_and_deposit, lambda _: asyncio.sleep(0)) == ("failed", 1)
+
+
+async def test_a_job_that_was_retried_by_hand_may_still_wait_longer_than_keep():
+    async def wait_and_deposit(run):
+        await run.sleep("nap", 1000)
+        with suppress(TimeoutError):
+            await run.wait("veto", timeout=1000)
+        await run.node.actors(Account).idempotent(run.id, keep=900)["ada"].deposit(1)
+
+    assert await retry_by_hand(lambda *_: asyncio.sleep(0), wait_and_deposit) == ("done", 1)
 
 
 async def test_a_handler_does_not_inherit_the_age_of_the_job_that_calls_it():

@@ -31,3 +31,10 @@ def test_it_is_stored_among_the_extras():
     value += ["", "", "", b'\xc1{"first_started":20.5}']
     assert load(JobRecord, "job/7/", value) == JobRecord("pay", WAITING, first_started=20.5)
     assert dump(JobRecord("pay", WAITING, first_started=20.5)) == value
+
+
+def test_a_retry_by_hand_is_recognized_but_a_producers_fast_clock_is_not_taken_for_one():
+    first = claimed(JobRecord("pay", enqueued=1030.0), 1020.0)
+    assert not first.is_retried
+    assert not claimed(suspend(first, 5000.0, ""), 5000.0).is_retried
+    assert claimed(retry(give_up(first, "", "", 1021.0), 5000.0), 5001.0).is_retried

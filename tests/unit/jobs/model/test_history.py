@@ -10,6 +10,7 @@ from clusterkit.jobs.model.history import (
     Blame,
     Overview,
     Step,
+    earliest_after,
     overview_of,
     split_key,
     step_key,
@@ -128,6 +129,20 @@ def test_an_overview_has_the_positions_and_the_taken_values_and_the_last_time():
     }
     assert overview_of(steps, 4.0, 99) == Overview({"1/w": (7.0, 0.5)}, {"c": {1, 3}}, 7.0, 4.0, 99)
     assert overview_of({}, 0.0, 99) == Overview({}, {}, 0.0, 0.0, 99)
+
+
+@pytest.mark.parametrize(
+    ("wait", "after_a_retry"),
+    [
+        (Step("nap", "sleep", 70.0, until=100.0), 40.0),
+        (Step("restarted", "wait", 15.0, until=100.0, timeout=5.0), 15.0),
+        (Step("sent early", "wait", 110.0), 10.0),
+        (Step("child", "call", 15.0, job="check"), 10.0),
+    ],
+)
+def test_after_a_retry_by_hand_only_the_latest_duration_of_a_wait_counts(wait, after_a_retry):
+    assert earliest_after(wait, 100.0, 10.0, is_retried=False) == 100.0
+    assert earliest_after(wait, 100.0, 10.0, is_retried=True) == after_a_retry
 
 
 def test_a_call_without_a_position_needs_no_turn():
