@@ -13,6 +13,7 @@ from datetime import date, time, timedelta
 from enum import Enum
 from functools import lru_cache
 from hashlib import sha256
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from numbers import Number
 from pathlib import PurePath
 from types import FunctionType, MethodType
@@ -26,7 +27,20 @@ from clusterkit.values.stored import field_names
 
 _SHORT, _PIECE = 60, 1 << 20  # characters; a hash is longer than a short text
 _NUMBERS = frozenset({type(None), bool, int, float})
-_WITH_TEXT = (str, Enum, Number, date, time, timedelta, UUID, PurePath)
+_WITH_TEXT = (
+    str,
+    Enum,
+    Number,
+    date,
+    time,
+    timedelta,
+    UUID,
+    PurePath,
+    IPv4Address,
+    IPv6Address,
+    IPv4Network,
+    IPv6Network,
+)
 _OTHER = "?"
 _REMEDY = "retry the job with --accept-arguments to continue with the stored steps as they are"
 
@@ -88,6 +102,9 @@ def _overwrite(target: Any, source: Any) -> None:
         for name in field_names(type(target)):
             if _digest(value := getattr(source, name, None)) != _digest(getattr(target, name, None)):
                 object.__setattr__(target, name, value)
+        if isinstance(target, _loaded("pydantic.main", "BaseModel")):
+            object.__setattr__(target, "__pydantic_extra__", source.model_extra)
+            target.model_fields_set.update(source.model_fields_set)
 
 
 def _digest(value: Any) -> str:
@@ -126,18 +143,30 @@ def _describe(value: Any, long: dict[int, tuple[Any, str]]) -> str:
     if kind is str:
         return "".join([_hash(value[start : start + _PIECE]) for start in range(0, len(value), _PIECE)])
 
+    # A row may be a dataclass too, but reading its fields could run queries.
+    if hasattr(kind, "__mapper__"):
+        return _text([kind.__name__, sys.modules["sqlalchemy"].inspect(value).identity], long)
+    if issubclass(kind, _loaded("django.db.models", "Model")):
+        return _text([kind.__name__, value.pk], long)
+
     # A field that has its default is left out, so that a deploy may add such a field.
     if defaults := _defaults_of(kind):
         texts = [(name, _text(getattr(value, name, None), long), default) for name, default in defaults]
-        return f"{kind.__name__}({', '.join([f'{name}={text}' for name, text, default in texts if text != default])})"
+        fields = [f"{name}={text}" for name, text, default in texts if text != default]
+        if extra := getattr(value, "__pydantic_extra__", None):
+            fields.append(_text(extra, long))
+        return f"{kind.__name__}({', '.join(fields)})"
 
     if issubclass(kind, set | frozenset):
         return "{" + ", ".join(sorted([_text(part, long) for part in value])) + "}"
     if issubclass(kind, bytes | bytearray):
         return sha256(value).hexdigest()
-    if issubclass(kind, getattr(sys.modules.get("django.db.models"), "Model", ())):
-        return _text([kind.__name__, value.pk], long)
-    return ascii(str(value)) if issubclass(kind, _WITH_TEXT) else _OTHER
+    return ascii(str(value)) if issubclass(kind, (_WITH_TEXT, _loaded("pydantic.networks", "AnyUrl"))) else _OTHER
+
+
+def _loaded(module: str, name: str) -> Any:
+    """Return a class of a library for ``isinstance``, or an empty tuple if the program has not imported it."""
+    return getattr(sys.modules.get(module), name, ())
 
 
 @lru_cache(maxsize=1024)

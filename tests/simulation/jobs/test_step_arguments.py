@@ -5,6 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 import pytest
+from pydantic import BaseModel
 
 from clusterkit import ConfigError, JobFailed, current_job, job
 from clusterkit.runtime import now
@@ -152,6 +153,24 @@ async def test_the_changes_that_a_step_returns_are_made_again():
         return [order.total, order.lines, sorted(tags), notes]
 
     assert await result_of(work) == [90, ["coupon"], ["cheap", "new"], ["b", "a"]]
+
+
+class Patch(BaseModel, extra="allow"):
+    name: str = ""
+    age: int = 0
+
+
+async def test_a_model_that_a_step_returns_gets_its_extra_fields_and_knows_which_are_set():
+    async def fill(patch: Patch) -> Patch:
+        patch.age, patch.town = 36, "London"
+        return patch
+
+    async def work(run):
+        await run.step("fill", fill, patch := Patch())
+        await run.sleep("pause", 1)
+        return patch.model_dump(exclude_unset=True)
+
+    assert await result_of(work) == {"age": 36, "town": "London"}
 
 
 async def test_a_change_by_another_branch_is_not_taken_for_the_steps_own():
