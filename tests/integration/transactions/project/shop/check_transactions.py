@@ -233,6 +233,23 @@ class RealTransactions(WithQueue, TransactionTestCase):
             asyncio.run(view(error))
         assert self.values() == [False]
 
+    def test_a_blocking_view_may_wait_for_a_coroutine_that_enqueues(self):
+        async def enqueue(value):
+            async with Node("shop") as member, asyncio.timeout(30):
+                await member.jobs.enqueue(undecided, value)
+
+        def view(loop):
+            asyncio.run_coroutine_threadsafe(enqueue("on the server's loop"), loop).result()
+            asyncio.run(enqueue("on its own loop"))
+
+        async def handler():
+            async with ThreadSensitiveContext():
+                await sync_to_async(view)(asyncio.get_running_loop())
+
+        asyncio.run(handler())
+        async_to_sync(handler)()  # as behind blocking middleware
+        assert sorted(self.values()) == ["on its own loop"] * 2 + ["on the server's loop"] * 2
+
     def test_other_coroutines_do_not_need_djangos_thread(self):
         async def outliving():
             await has_returned.wait()
