@@ -33,15 +33,15 @@ async def run_site(volume):
         return token, await node.once("invoices of March", job)
 
 
-async def test_a_new_container_still_writes_under_its_lock_and_logs_the_loss(tmp_path, monkeypatch, caplog):
+async def test_a_new_container_still_writes_under_its_lock_and_repeats_no_job(tmp_path, monkeypatch, caplog):
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "first"))
     before, _ = await run_site(tmp_path)
-    assert "CLUSTERKIT_LOCAL_DIR" not in caplog.text
 
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "second"))
-    after, _ = await run_site(tmp_path)
+    after, has_run = await run_site(tmp_path)
     assert after > before
-    assert [record.levelname for record in caplog.records if "CLUSTERKIT_LOCAL_DIR" in record.getMessage()] == ["ERROR"]
+    assert not has_run
+    assert [record for record in caplog.records if record.name == "clusterkit.locks"] == []
 
 
 @pytest.mark.parametrize("folder", [".", "local"])
