@@ -203,6 +203,51 @@ async def test_a_refused_start_leaves_no_tables(site):
     assert site.schemas() == ["clusterkit"]
 
 
+@pytest.mark.parametrize("privileges", ["USAGE ON SCHEMA public", "CREATE ON SCHEMA public"])
+async def test_a_node_does_not_pass_over_unused_tables_in_a_schema_that_has_to_be_named(site, privileges):
+    site.restrict(privileges)
+    site.sql("CREATE SCHEMA clusterkit;" + ddl("clusterkit", "app"))
+    with pytest.raises(ConfigError, match="schema=clusterkit.*schema=public"):
+        await site.visit()
+    assert (await site.visit("clusterkit"), site.schemas()) == (1, ["clusterkit"])
+
+
+async def test_a_dump_of_public_that_is_restored_after_a_first_start_is_not_ignored(site, postgres):
+    former = Site(postgres, postgres.new_database())
+    assert [await former.visit("public"), await former.visit(), await site.visit()] == [1, 2, 1]
+    postgres.run("pg_dump", "--format=custom", "--file=former.dump", former.name)
+    restore = ["pg_restore", "--clean", "--if-exists", f"--dbname={site.name}", "former.dump"]
+    with pytest.raises(AssertionError, match=REFUSAL):
+        postgres.run(*restore)  # it goes on after the error
+    with pytest.raises(ConfigError, match="both") as refused:
+        await site.visit()
+    assert [await site.visit(ring="blog"), await site.visit("clusterkit")] == [2, 3]
+
+    site.sql(str(refused.value).partition(", run ")[2].partition(", and ")[0])
+    postgres.run(*restore)
+    assert (await site.visit(), site.schemas()) == (3, ["public"])
+
+
+async def test_the_default_schema_stays_the_default_when_it_is_marked_as_separate(site):
+    site.restrict(f"CREATE ON DATABASE {site.name}")
+    site.sql("CREATE SCHEMA staging AUTHORIZATION app")
+    await site.visit("staging")
+    with pytest.raises(ConfigError, match="put schema=staging") as refused:
+        await site.visit()
+    site.sql(str(refused.value).partition(", run ")[2])
+    assert [await site.visit(), await site.visit(), site.schemas()] == [1, 2, ["clusterkit", "staging"]]
+
+
+async def test_a_role_with_the_name_of_the_schema_keeps_its_search_path(postgres):
+    site = Site(postgres, postgres.new_database().replace("app:", "clusterkit:"))
+    site.sql(f"CREATE ROLE clusterkit LOGIN PASSWORD '{PASSWORD}' IN ROLE app")
+    try:
+        await site.visit()
+        assert site.sql("SET ROLE clusterkit; SELECT current_schema()") == "public"
+    finally:
+        site.sql("DROP OWNED BY clusterkit; DROP ROLE clusterkit")
+
+
 async def test_another_ring_does_not_share_a_schema_that_was_named(site):
     site.sql("CREATE SCHEMA clusterkit AUTHORIZATION app")
     assert [await site.visit("clusterkit"), await site.visit(ring="blog")] == [1, 1]
@@ -233,3 +278,12 @@ async def test_the_marks_of_schemas_are_recognized(postgres):
     assert [await site.visit(), await site.visit("staging"), await site.visit("clusterkit")] == [1, 1, 2]
     site.sql("DROP TYPE public.clusterkit_meta")
     assert await site.visit() == 3
+
+
+@pytest.mark.stored
+@pytest.mark.essential
+async def test_the_mark_of_a_separate_default_schema_is_recognized(postgres):
+    site = Site(postgres, postgres.new_database())
+    site.sql("CREATE SCHEMA staging AUTHORIZATION app; CREATE SCHEMA clusterkit;" + ddl("clusterkit", "app"))
+    site.sql("COMMENT ON SCHEMA clusterkit IS 'clusterkit: default, separate'")
+    assert [await site.visit("staging"), await site.visit(), await site.visit("clusterkit")] == [1, 1, 2]

@@ -7,6 +7,9 @@ schema ``clusterkit``. So that schema stands in for ``public`` only if it is mar
 - The type ``public.clusterkit_meta`` takes the name of a table, so nobody can create a second set of tables there.
   Releases up to 0.12 look only in the search path, and would otherwise start empty. A view could show them a better
   error, but ``pg_dump --table='clusterkit_*'`` would then succeed without any data.
+
+A role that is itself named ``clusterkit`` does not get the schema. It would come first in that role's search path, so
+the application's ``CREATE TABLE IF NOT EXISTS`` would hide its own tables in ``public`` behind empty ones.
 """
 
 from clusterkit.store.sql.postgres.qualified import text_of
@@ -16,17 +19,19 @@ TAKE_TURNS = "pg_advisory_xact_lock(x'636b6462'::bigint)"
 """Makes the processes that create tables wait for each other."""
 
 _COMMENT = "'clusterkit: default'"
+SEPARATE, DEFAULT_AND_SEPARATE = "'clusterkit: separate'", "'clusterkit: default, separate'"
+"""The comments by which an operator says that a schema has another site than the other schemas."""
 HAS_TYPE = """EXISTS (
         SELECT FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
         WHERE (nspname, relname, relkind) = ('public', 'clusterkit_meta', 'c')
     )"""
 IS_DEFAULT = f"""EXISTS (
     SELECT FROM pg_namespace WHERE nspname = '{OWN_SCHEMA}'
-    AND (obj_description(oid, 'pg_namespace') = {_COMMENT} OR {HAS_TYPE})
+    AND (obj_description(oid, 'pg_namespace') IN ({_COMMENT}, {DEFAULT_AND_SEPARATE}) OR {HAS_TYPE})
 )"""
 """Whether the schema exists, and stands in for ``public``."""
 
-_IS_UNCLAIMED = f"""current_schema() = 'public' AND NOT EXISTS (
+_IS_UNCLAIMED = f"""current_schema() = 'public' AND current_user <> '{OWN_SCHEMA}' AND NOT EXISTS (
     SELECT FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
     WHERE nspname = '{OWN_SCHEMA}' OR (
         nspname = ANY(current_schemas(false)) AND relkind = 'r'
@@ -53,6 +58,7 @@ END IF;
 EXCEPTION WHEN insufficient_privilege OR read_only_sql_transaction OR duplicate_schema OR unique_violation THEN
 END $$;"""
 """Creates and marks the schema if the site is new and the role may, and brings back the type after a restore."""
+UNCLAIM = f"DROP SCHEMA {OWN_SCHEMA} CASCADE; DROP TYPE IF EXISTS public.clusterkit_meta"
 
 
 def in_default_schema(statements: str, role: str) -> str:

@@ -1,10 +1,10 @@
 r"""The tables of clusterkit in PostgreSQL, and how they and their functions are found or created.
 
 The tables belong to the schema that the URL names, or else to the first one of the search path, in which the schema of
-`clusterkit.store.sql.postgres.own_schema` stands in for ``public``. If only a later schema has
-them, they may be another application's. A node ignores them if its role may not write them. Otherwise it uses them
-only if they are empty or its ring has used them before. For that, each ring leaves the row ``\0\0u<ring>`` in
-``clusterkit_entry``, outside of the change log.
+`clusterkit.store.sql.postgres.own_schema` stands in for ``public``. If only a later schema has them, they may be
+another application's. A node ignores them if its role may not write them. Otherwise it uses them only if they are empty
+or its ring has used them before. For that, each ring leaves the row ``\0\0u<ring>`` in ``clusterkit_entry``, outside of
+the change log.
 
 A running node keeps its schema, even if tables appear in an earlier one. A node that starts refuses a schema that its
 ring has not used while another schema has the ring's data, unless the schema's comment says that this is intended.
@@ -29,10 +29,13 @@ from clusterkit.store.sql.postgres import disposable_table as disposable
 from clusterkit.store.sql.postgres.functions import FORMER_LOCK, FUNCTION_NAMES, create_functions
 from clusterkit.store.sql.postgres.own_schema import (
     CLAIM,
+    DEFAULT_AND_SEPARATE,
     HAS_TYPE,
     IS_DEFAULT,
     OWN_SCHEMA,
+    SEPARATE,
     TAKE_TURNS,
+    UNCLAIM,
     in_default_schema,
 )
 from clusterkit.store.sql.postgres.parts import AS_OWNER, Part
@@ -58,12 +61,14 @@ _OPTIONAL_TABLES = (
 )
 _OPTIONAL_NAMES = tuple(name for part in _OPTIONAL_TABLES for name in part.tables)
 _TAKE_TURNS = f"SELECT {TAKE_TURNS};"
-_SEPARATE = "'clusterkit: separate'"
 _PATH = f"""
     SELECT current_schemas(false)::text[], {IS_DEFAULT},
-        ARRAY(SELECT nspname::text FROM pg_namespace WHERE obj_description(oid, 'pg_namespace') = {_SEPARATE}),
+        ARRAY(
+            SELECT nspname::text FROM pg_namespace
+            WHERE obj_description(oid, 'pg_namespace') IN ({SEPARATE}, {DEFAULT_AND_SEPARATE})
+        ),
         ARRAY(SELECT nspname::text FROM pg_namespace WHERE nspname = ANY($1) AND has_schema_privilege(oid, 'USAGE'))"""
-"""The search path, `IS_DEFAULT`, the schemas with the comment `_SEPARATE`, and the usable ones among ``$1``."""
+"""The search path, `IS_DEFAULT`, the schemas that are marked as separate, and the usable ones among ``$1``."""
 _OBJECTS = f"""
     SELECT nspname::text, name::text, is_usable AND has_schema_privilege(oid, 'USAGE') FROM pg_namespace JOIN (
         SELECT relnamespace, relname, has_table_privilege(oid, 'INSERT') AND has_table_privilege(oid, 'SELECT')
@@ -155,6 +160,8 @@ class _Found(NamedTuple):
     """Later schemas with tables that the role could use too."""
     others: list[str]
     """All schemas with such tables, unless ``home`` is marked as separate from them."""
+    is_default: bool = False
+    """Whether ``home`` is the schema that stands in for ``public``."""
 
 
 class Tables:
@@ -214,7 +221,8 @@ class Tables:
             schema for schema, name in tables if name == "clusterkit_entry" and (schema, "clusterkit_change") in tables
         )
         hidden = [schema for schema in path if schema in others]
-        return _Found(first, home, present, hidden, hidden if home in separate else others)
+        is_default = has_default and home == OWN_SCHEMA
+        return _Found(first, home, present, hidden, hidden if home in separate else others, is_default)
 
     async def find_use(self, raw: Any) -> Use:
         """Return what the tables show about their users, without creating them."""
@@ -251,6 +259,8 @@ class Tables:
             )
         if self._ring is not None and found.others:
             await self._check_others(connection.raw, found)
+        if not named and home == "public" and not present and OWN_SCHEMA in found.others:
+            await self._check_prepared(connection.raw)
 
         self._home = home
         await self.configure(connection)
@@ -281,6 +291,13 @@ class Tables:
     async def _check_others(self, raw: Any, found: _Found) -> None:
         """Raise `ConfigError` if the ring has not used the tables in its schema, but has used those in another one."""
         home, rows = found.home, self._rows_of_ring() + ([] if self._ring else [_FOUND_WITHOUT_RING])
+        # A site gets the default schema only while ``public`` has no tables, so those have come later.
+        if found.is_default and "public" in found.hidden and await _has_keys(Qualified(raw, "public"), *rows):
+            raise ConfigError(
+                f"both {home!r} and 'public' of {self._url} have tables that this ring has used, as when a backup is"
+                f" restored after a first start. To keep the data in {home!r}, put schema={home} into the parameters"
+                f" of the URL. To give that data up for the backup's, run {UNCLAIM}, and restore the backup again"
+            )
         if found.present.issuperset(_TABLE_NAMES):
             here = Qualified(raw, home)
             # A node without a ring leaves no row in a schema that it names.
@@ -296,13 +313,21 @@ class Tables:
             return
         schema = found.others[number]
         who = f"ring {self._ring!r}" if self._ring else "a node without a ring, like this one,"
-        mark = f"run COMMENT ON SCHEMA {quote(home)} IS {_SEPARATE}"
+        mark = f"run COMMENT ON SCHEMA {quote(home)} IS {DEFAULT_AND_SEPARATE if found.is_default else SEPARATE}"
         raise ConfigError(
             f"{who} has used the tables of clusterkit in the schema {schema!r} of {self._url}, but its settings now"
             f" lead to {home!r}. To keep its data, put schema={schema} into the parameters of the URL. If this is"
             f" another site, such as staging, or is meant to start without that data, {mark}"
             + (f", and add schema={home}" if schema in found.hidden else "")
         )
+
+    async def _check_prepared(self, raw: Any) -> None:
+        """Raise `ConfigError` if nobody has used the tables in `OWN_SCHEMA`. They may have been made for this site."""
+        if not await _has_keys(Qualified(raw, OWN_SCHEMA), ""):
+            raise ConfigError(
+                f"{self._url} has unused tables of clusterkit in the schema {OWN_SCHEMA!r}. To use them, put"
+                f" schema={OWN_SCHEMA} into the parameters of the URL. If they are another site's, put schema=public"
+            )
 
     async def _create_missing(self, raw: Any, present: set[str]) -> None:
         missing = [name for name in _TABLE_NAMES if name not in present]
