@@ -6,7 +6,7 @@ Statements that lock several rows do so in the order of their keys, or skip lock
 
 import asyncio
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from typing import Any
@@ -91,6 +91,8 @@ class PostgresTable(Table):
         server.limits[name] = size
         self._reads = Lane(self._read_batch, server.explain, self._tasks, server.timeout)
         self._additions = Lane(self._add_batch, server.explain, self._tasks, server.timeout)
+        self._adding: Sequence[QueuedOperation] = ()  # the batch of additions that is running
+        self._has_added = asyncio.Event()
 
     def _key(self, key: str) -> bytes:
         return self._first + key.encode()
@@ -133,19 +135,29 @@ class PostgresTable(Table):
         except StoreError as error:
             if error.reason != "full":
                 raise
-            await self.clear()
+            await self._delete_all(_CLEAR, self._first, self._end)
             rows = await self._run(sql, *arguments, may_repeat=sql is _PUT)
         await self._sweeps.wrote(values)
         return rows
 
+    async def _settle(self, keys: Container[str] | None = None) -> None:
+        """Wait for the running additions to these keys, or to any key, whose callers have given up.
+
+        Their batch goes on for the other callers, and must not take effect after a later write.
+        """
+        if any(queued.future.done() and (keys is None or queued.operation.key in keys) for queued in self._adding):
+            await self._has_added.wait()
+
     async def put(self, values: Mapping[str, Value], ttl: float | None) -> None:
         """Write values."""
+        await self._settle(values)
         numbers = [str(value) if isinstance(value, int) else None for value in values.values()]
         data = [value if isinstance(value, bytes) else None for value in values.values()]
         await self._write(values, _PUT, [*map(self._key, values)], numbers, data, new_version(), ttl)
 
     async def swap(self, key: str, version: str, value: Value | None, ttl: float | None) -> bool:
         """Write a value if the key has ``version``, and return whether it had. A ``value`` of None deletes the key."""
+        await self._settle([key])
         if value is None:
             return bool(await self._run(_REMOVE, self._key(key), int(version), may_repeat=False))
         columns = self._key(key), *_columns(value), new_version()
@@ -179,6 +191,7 @@ class PostgresTable(Table):
 
         for queued in batch:
             queued.executed = "maybe"  # if it times out while the statement runs
+        self._adding, self._has_added = batch, asyncio.Event()
         try:
             rows = await self._write(fitting, _ADD_MANY, *columns, new_version())
         except (ClusterError, asyncio.CancelledError) as error:  # the lane would repeat the batch after a timeout
@@ -186,6 +199,9 @@ class PostgresTable(Table):
                 unknown = NoQuorum(self._server.explain(""), executed="maybe")
                 queued.fail(copy(error) if isinstance(error, ClusterError) else unknown)
             raise
+        finally:
+            self._adding = ()
+            self._has_added.set()
 
         # The statement returns only each key's last sum. Work out the sum after each single addition.
         totals = {key[len(self._first) :].decode(): total for total, key in rows}
@@ -197,10 +213,12 @@ class PostgresTable(Table):
 
     async def delete(self, keys: Sequence[str]) -> None:
         """Delete keys."""
+        await self._settle(keys)
         await self._run(_DELETE, [*map(self._key, keys)])
 
     async def clear(self) -> int:
         """Delete all keys, and return how many there were."""
+        await self._settle()
         return await self._delete_all(_CLEAR, self._first, self._end)
 
     async def _sweep(self) -> None:

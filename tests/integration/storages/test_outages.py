@@ -10,6 +10,8 @@ from itertools import count
 import pytest
 
 from clusterkit import Config, Node, NoQuorum
+from clusterkit.store.disposable import postgres as disposable
+from clusterkit.store.protocol.operations import KeyOperation
 from clusterkit.store.sql import sqlite
 from tests.support.distant import Distant
 from tests.support.nodes import eventually
@@ -189,3 +191,36 @@ async def test_a_later_increment_does_not_overtake_a_write_that_has_timed_out_on
             total = await store.increment("count")
             await patient
             assert await store.get("count") == total
+
+
+@pytest.mark.parametrize("write", ["put", "delete", "clear", "swap"])
+async def test_a_disposable_increment_that_has_timed_out_does_not_land_after_a_later_write(postgres, write):
+    async with Node("shop", database=postgres.new_database(), config=Config(call_timeout=60, watchdog=None)) as node:
+        table = node.store._disposable("pages", 1_000_000).table
+        await table.put({"count": 5}, None)
+        version = (await table.row("count")).version
+        run, may_add = table._run, asyncio.Event()
+
+        async def delay_additions(sql, *arguments, **options):
+            if sql is disposable._ADD_MANY:
+                await may_add.wait()
+            return await run(sql, *arguments, **options)
+
+        table._run = delay_additions
+        patient = table._additions.add(KeyOperation("put", 0, "other", b"1"), 60)
+        with pytest.raises(NoQuorum):
+            await table._additions.add(KeyOperation("put", 0, "count", b"1"), 0.1)
+        await table.put({"unrelated": 1}, None)
+
+        writes = {
+            "put": lambda: table.put({"count": 0}, None),
+            "delete": lambda: table.delete(["count"]),
+            "clear": table.clear,
+            "swap": lambda: table.swap("count", version, None, None),
+        }
+        later = asyncio.create_task(writes[write]())
+        await asyncio.wait([later], timeout=0.5)
+        may_add.set()
+        await asyncio.gather(later, patient)
+        expected = {"put": 0, "swap": 6}.get(write)  # the increment changes the version
+        assert (await table.read(["count"])).get("count") == expected
