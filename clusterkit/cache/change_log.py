@@ -19,6 +19,7 @@ from clusterkit.store.store import Store
 STORE = "clusterkit.cache"
 _TTL = 120.0  # seconds; a watch that is further behind than the database's log of changes gets `Resynced` sooner
 _PAUSE = 0.5  # seconds between two attempts
+_REST = 0.25  # seconds after a write in which invalidations are collected, unless a caller waits for them
 _CLOSE = 1.0  # seconds to write the last invalidations
 
 
@@ -26,33 +27,48 @@ class ChangeLog:
     """Writes this node's invalidations of one group to the store ``shared``, and applies those of the other nodes."""
 
     def __init__(self, group: str, shared: Store, cache: CacheStore, propagation: Propagation, parent: Tasks) -> None:
-        self.is_written = asyncio.Event()
-        """Set while the database has all of this node's invalidations."""
-        self.is_written.set()
+        self._is_due = asyncio.Event()  # there are invalidations for the next write
+        self._after = 0  # the `seq` before them
+        self._is_awaited = asyncio.Event()  # the next write is to begin without a rest
+        self._is_written = asyncio.Event()  # the database has the latest invalidation
+        self._is_written.set()
         self._prefix = f"{group}/"
         self._shared = shared
         self._cache = cache
         self._propagation = propagation
         self._tasks = Tasks(f"cache/{group}/database", parent)
         self._tasks.spawn(self._watch(), "watch")
+        self._tasks.spawn(self._keep_writing(), "write")
 
     def write(self, after: int) -> None:
-        """Begin to write this node's invalidations after a `seq`, and keep trying until the database has them."""
-        if self.is_written.is_set():
-            self.is_written.clear()
-            self._tasks.spawn(self._write(after), "write")
+        """Add this node's invalidations after a `seq` to the next write."""
+        if not self._is_due.is_set():
+            self._is_due.set()
+            self._after, self._is_written = after, asyncio.Event()
 
-    async def _write(self, after: int) -> None:
+    async def flush(self, timeout: float) -> None:
+        """Wait up to ``timeout`` seconds until the database has the invalidations that were made before the call."""
+        self._is_awaited.set()
+        await wait_for_event(self._is_written, timeout)
+
+    async def _keep_writing(self) -> None:
         while True:
+            await self._is_due.wait()
+            self._is_due.clear()
+            self._is_awaited.clear()
+            is_written = self._is_written
+            await self._write(self._after, self._cache.log.seq)
+            is_written.set()
+            await wait_for_event(self._is_awaited, _REST)
+
+    async def _write(self, after: int, end: int) -> None:
+        while after < end:
             invalidations, seq = self._cache.log.after(after, own=True)
-            if not invalidations:
-                break
             try:
                 await self._shared.put(self._prefix + entropy(12).hex(), pack_invalidations(invalidations), ttl=_TTL)
                 after = seq
             except ClusterError:
                 await asyncio.sleep(_PAUSE)
-        self.is_written.set()
 
     async def _watch(self) -> None:
         has_gap = False
@@ -61,7 +77,7 @@ class ChangeLog:
                 async with self._shared.watch(self._prefix) as events:
                     async for event in events:
                         if isinstance(event, KeyPut):
-                            self._propagation.apply(unpack_invalidations(event.value))
+                            self._propagation.apply(map(self._cache.log.tell_apart, unpack_invalidations(event.value)))
                         elif isinstance(event, Resynced) or (has_gap and isinstance(event, Synced)):
                             self._cache.forget_all(now())  # the missed invalidations may have expired
             has_gap = True
@@ -70,6 +86,6 @@ class ChangeLog:
     async def aclose(self) -> None:
         """Stop, after a moment for the invalidations that are not written yet."""
         try:
-            await wait_for_event(self.is_written, _CLOSE)
+            await self.flush(_CLOSE)
         finally:
             await self._tasks.aclose()

@@ -7,7 +7,7 @@ import pytest
 import clusterkit
 from clusterkit import CacheGroup, NoQuorum
 from clusterkit.cache import change_log
-from clusterkit.cache.invalidations import KEY
+from clusterkit.cache.invalidations import KEY, unpack_invalidations
 from clusterkit.store.sql import dialect
 from tests.support.nodes import eventually
 
@@ -65,6 +65,46 @@ async def test_a_failed_write_is_repeated_and_a_close_waits_for_it(caches, monke
     await one.aclose()
     assert not failures
     await until_served(other, {"pear": 12, "plum": 10})
+
+
+async def test_invalidations_pass_both_ways_between_nodes_with_the_same_name(caches, prices):
+    for writer, reader in (caches, reversed(caches), caches):
+        await reader.get("fig")
+        prices["fig"] += 1
+        await writer.invalidate("fig")
+        await until_served(reader, {"fig": prices["fig"]})
+
+
+async def test_an_invalidation_does_not_wait_for_the_writes_of_later_ones(caches, monkeypatch):
+    one, _ = caches
+    database = one._node.database
+    submit = database.submit
+
+    async with asyncio.TaskGroup() as tasks:
+
+        def invalidate_meanwhile(operation, *arguments):
+            if operation.key.startswith(change_log.STORE):
+                tasks.create_task(one.invalidate("plum"))
+            return submit(operation, *arguments)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(database, "submit", invalidate_meanwhile)
+            await asyncio.wait_for(one.invalidate("pear", timeout=600), 60)
+
+
+async def test_invalidations_that_nobody_waits_for_share_a_write_and_are_written_at_the_close(tmp_path, monkeypatch):
+    monkeypatch.setattr(change_log, "_REST", 600, raising=False)
+    monkeypatch.setattr(change_log, "_CLOSE", 60)
+    url, keys = f"sqlite:///{tmp_path}/shop.db", [str(number) for number in range(20)]
+    async with clusterkit.Node("shop", database=url) as node:
+        cache = CacheGroup(node, "prices", None, owns=False)
+        for key in keys:
+            await cache.invalidate(key)
+            await node.store("other").put(key, 1)
+    async with clusterkit.Node("shop", database=url) as node:
+        writes = [unpack_invalidations(value) async for _, value in node.store(change_log.STORE).items()]
+    assert len(writes) == 2
+    assert {invalidation.text for write in writes for invalidation in write} == set(keys)
 
 
 async def test_a_node_that_may_have_missed_invalidations_forgets_all_values(caches):
