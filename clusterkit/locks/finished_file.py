@@ -6,9 +6,8 @@ restores what that file has lost. A record whose tokens an import has raised is 
 The methods block, and raise the errors of SQLite and of the operating system.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import NamedTuple
 
 from clusterkit.disk.sqlite import WRITE_TIMEOUT, FileKind, SqliteFile, transaction
 from clusterkit.disk.writers import WriterLock
@@ -22,16 +21,10 @@ KIND = FileKind(
     schema="CREATE TABLE finished (key TEXT PRIMARY KEY, origin TEXT NOT NULL, version INTEGER NOT NULL,"
     " value BLOB NOT NULL) WITHOUT ROWID;",
 )
-_RANGE = "SELECT key, origin, value FROM finished WHERE key BETWEEN ? AND ?"
+_RANGE = "SELECT key, CASE origin WHEN ? THEN value END FROM finished WHERE key BETWEEN ? AND ? ORDER BY key"
 
-
-class Finished(NamedTuple):
-    """A register as it was in the file of locks whose identity is ``origin``, without its requests."""
-
-    key: str
-    origin: str
-    version: int
-    value: bytes
+type Finished = tuple[str, str, int, bytes]
+"""A register's key, the identity of the file that it was in, its version, and its value without the requests."""
 
 
 class FinishedFile:
@@ -46,17 +39,21 @@ class FinishedFile:
             self._file.close()
             raise
 
-    def rows(self) -> list[Finished]:
-        """Return all rows."""
-        return list(map(Finished._make, self._file.db.execute("SELECT key, origin, version, value FROM finished")))
+    def rows(self) -> Iterator[Finished]:
+        """Iterate over all rows in the order of their keys."""
+        return self._file.db.execute("SELECT key, origin, version, value FROM finished ORDER BY key")
+
+    def values(self, first: str, last: str, origin: str) -> list[tuple[str, bytes | None]]:
+        """List the keys from ``first`` to ``last`` with their values, or with None if they are from another file."""
+        return self._file.db.execute(_RANGE, (origin, first, last)).fetchall()
 
     def update(self, first: str, last: str, origin: str, read: Callable[[], dict[str, Versioned]]) -> None:
         """Make the rows from the key ``first`` to ``last`` those that ``read()`` finds in the file ``origin``."""
         db = self._file.db
 
         def changes() -> dict[str, Versioned | None]:
-            wanted, present = read(), {key: (its, value) for key, its, value in db.execute(_RANGE, (first, last))}
-            changed = {key: seen for key, seen in wanted.items() if present.get(key) != (origin, seen.value)}
+            wanted, present = read(), dict(self.values(first, last, origin))
+            changed = {key: seen for key, seen in wanted.items() if present.get(key) != seen.value}
             return dict.fromkeys(present.keys() - wanted.keys()) | changed
 
         if changes():

@@ -1,4 +1,4 @@
-"""`MachineRegisters`: the machine's file of locks, in which a finished job lasts exactly as long as its ring's data.
+"""`MachineRegisters`: the machine's file of locks, which keeps a finished job for as long as its ring's data.
 
 **With a state directory,** the file can be lost while the data lasts, as when a container is replaced. The directory
 therefore has a note of the highest version (`clusterkit.locks.token_note`), and a copy of the finished jobs
@@ -9,6 +9,8 @@ therefore has a note of the highest version (`clusterkit.locks.token_note`), and
 - The copy is updated for a lock whenever this node reads it or changes it durably. It is updated for the whole ring at
   the first read and at the close, because other processes finish and reset jobs too.
 - A job is restored unless the file has a later version of its register.
+- A ring may have very many finished jobs. The two files are therefore compared in pages, and only a page that differs
+  is parsed and written, so that other processes never wait long.
 
 **With memory,** the data can be lost while the file lasts. A finished job is recorded in the file as usual, where
 members of 0.12 see it. But first it gets a key in the store `ONCE`, and the register ``memory/<key>`` gets its time.
@@ -25,6 +27,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
+from itertools import batched
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -52,6 +55,9 @@ _LOST = (
     " tokens continue above those of the former file"
 )
 _HIGHEST = "SELECT max(lowest, (SELECT coalesce(max(version), 0) FROM register)) FROM place"
+_PAGE = 1_000  # registers
+_VALUES = "SELECT key, value FROM register WHERE key BETWEEN ? AND ? AND value IS NOT NULL ORDER BY key LIMIT ?"
+_VERSIONS = "SELECT key, version FROM register WHERE key BETWEEN ? AND ?"
 _RECORDS = (
     "SELECT key, version, value, (SELECT value FROM register WHERE key = 'memory/' || own.key) FROM register own"
     " WHERE key BETWEEN ? AND ? AND value IS NOT NULL"
@@ -129,12 +135,11 @@ class MachineRegisters(OneMachine):
         if (directory := self._directory) is None:
             super()._recover()
             return
-        has_copy, rows = (directory / FILE).exists(), []
-        with _logging_failures(directory):
-            copy = FinishedFile(directory)
-            self._closes.callback(copy.close)
-            rows, self._copy = copy.rows(), copy  # a copy that cannot be read is not updated either
-        self._restore(rows)  # first, because the other steps raise the versions that it compares
+        has_copy = (directory / FILE).exists()
+        for page in batched(self._open_copy(directory), _PAGE, strict=False):
+            versions = dict(self._db.execute(_VERSIONS, (page[0][0], page[-1][0])))
+            if any(versions.get(key, -1) < version for key, _, version, _ in page):
+                self._restore(page)  # first, because the other steps raise the versions that it compares
         super()._recover()
 
         note = read_note(directory)
@@ -144,7 +149,15 @@ class MachineRegisters(OneMachine):
             self._raise_versions(note.version + SKIPPED)
         self._write_note(directory)
 
-    def _restore(self, rows: list[Finished]) -> None:
+    def _open_copy(self, directory: Path) -> Iterator[Finished]:
+        """Open the copy and yield its rows. A copy that cannot be read is not updated either."""
+        with _logging_failures(directory):
+            copy = FinishedFile(directory)
+            self._closes.callback(copy.close)
+            yield from copy.rows()
+            self._copy = copy
+
+    def _restore(self, rows: tuple[Finished, ...]) -> None:
         with self._writers.held(WRITE_TIMEOUT), transaction(self._db):
             for key, origin, version, value in rows:
                 seen = self._read(key)
@@ -176,12 +189,17 @@ class MachineRegisters(OneMachine):
     def _update_copy(self, key: str) -> None:
         if self._copy is None:
             return
-        first = last = key
+        first = end = key
         if (ring := ring_in(key)) not in self._copied:
-            first, last = _range_of(ring)
+            first, end = _range_of(ring)
             self._copied.add(ring)
         with _logging_failures(self._copy.directory):
-            self._copy.update(first, last, self.id, partial(self._lasting, first, last))
+            while first <= end:
+                page = self._db.execute(_VALUES, (first, end, _PAGE)).fetchall()
+                last = page[-1][0] if len(page) == _PAGE else end
+                if page != self._copy.values(first, last, self.id):
+                    self._copy.update(first, last, self.id, partial(self._lasting, first, last))
+                first = f"{last}\x01"
 
     def _close(self) -> None:
         with no_fork, self._closes:

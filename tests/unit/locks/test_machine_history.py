@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from clusterkit.locks import finished_file
+from clusterkit.locks import finished_file, machine_history
 from clusterkit.locks.history import remember
 from clusterkit.locks.machine_history import MachineRegisters
 from clusterkit.locks.record import LockRecord, LockRequest
@@ -116,7 +116,7 @@ def test_the_law_finds_a_planted_fault(plants, tmp_path, method, rule):
 
     plants.setattr(MachineRegisters, method, leave_the_copy_alone if method == "_read_lock" else lambda *_: None)
     if method == "_read_lock":
-        plants.setattr(finished_file, "_RANGE", finished_file._RANGE + " AND 0")  # so no row is ever deleted
+        plants.setattr(finished_file, "_RANGE", finished_file._RANGE + " LIMIT 0")  # so no row is ever deleted
     plants.find(rule, lambda seed: faults_of(seed, tmp_path), range(30))
 
 
@@ -185,7 +185,25 @@ async def test_the_copy_has_only_the_jobs_of_its_own_ring(tmp_path):
             await remember(other, f"lock/{ring}/mail", done=1.5)
     async with aclosing(await open_file(tmp_path / "locks", tmp_path / "state")) as registers:
         await registers.read("lock/shop/")
-        assert [row.key for row in registers._copy.rows()] == [MAIL]
+        assert [key for key, *_ in registers._copy.rows()] == [MAIL]
+
+
+async def test_a_restart_neither_parses_nor_rewrites_the_jobs_that_its_copy_has(tmp_path, monkeypatch):
+    keys = [f"lock/shop/welcome:{number}" for number in range(2_500)]
+    async with aclosing(await open_file(tmp_path / "locks")) as script:
+        for key in keys:
+            await script.change(key, await script.read(key), LockRecord(done=1.5).pack(), durable=False)
+    for folder in ("locks", "new"):
+        async with aclosing(await open_file(tmp_path / folder, tmp_path / "state")) as site:
+            await site.read("lock/shop/")
+            assert await site.keys("lock/", len(keys)) == sorted(keys)
+
+    work = []
+    monkeypatch.setattr(LockRecord, "unpack", work.append)
+    monkeypatch.setattr(machine_history, "transaction", work.append)
+    async with aclosing(await open_file(tmp_path / "new", tmp_path / "state")) as site:
+        await site.read("lock/shop/")
+    assert work == []
 
 
 async def test_locks_work_with_a_damaged_copy_which_is_reported_and_kept(tmp_path, caplog):
