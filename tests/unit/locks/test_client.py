@@ -1,6 +1,7 @@
 """The lock client: sessions, waiting, and changes to lock registers."""
 
 import asyncio
+from itertools import pairwise
 from math import inf
 
 import pytest
@@ -188,3 +189,21 @@ async def test_release_and_new_request_are_combined_in_one_write() -> None:
     assert held.token < second.token < third.token
     for each in (a, b):
         await each.aclose()
+
+
+async def test_nodes_that_cannot_notify_each_other_take_turns_without_the_slow_poll() -> None:
+    registers, turns = MemoryRegisters(), []
+
+    async def use(name: str) -> None:
+        client = client_of(name, registers)
+        client.can_notify = name.__eq__
+        for _ in range(20):
+            ticket = await client.enter("report", 1, inf)
+            turns.append(now())
+            await asyncio.sleep(0.02)
+            await client.leave(ticket)
+            await asyncio.sleep(0.015)
+        await client.aclose()
+
+    await asyncio.gather(use("web"), use("cron"))
+    assert max(later - earlier for earlier, later in pairwise(turns)) < 0.1  # simulated seconds
