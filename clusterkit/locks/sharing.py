@@ -26,8 +26,6 @@ from clusterkit.locks.registers import HOME, prefix_of
 from clusterkit.locks.session import Ticket
 from clusterkit.runtime import in_batches
 
-_MAX_GAP = 1_000  # tokens; a larger gap is old, and says nothing about how fast a register runs
-
 
 async def enter_both(
     client: LockClient, keys: list[str], size: int, deadline: float, *, once: bool, is_election: bool, shared: bool
@@ -49,10 +47,11 @@ async def enter_both(
         if outer.is_held and inner.is_held:
             return inner
 
-        # If the own register was ahead, the release raises the home's. The lead is for an own one that keeps running.
-        if inner.token > outer.token:
+        # If the own register was ahead, the release raises the home's tokens. If that happens again, members of 0.12
+        # are using the own one, so skip more tokens than they use up during an attempt.
+        if (gap := inner.token - outer.token) > 0:
             outer.floor = max(outer.floor, inner.token)
-            skip = 2 * (skip + min(inner.token - outer.token, _MAX_GAP))
+            skip = 2 if skip == 1 else 2 * (skip + gap)
         await client.leave(inner)
     return None
 
