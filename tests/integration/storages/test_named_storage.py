@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from clusterkit import ConfigError, Node, connect, job, sync
+from clusterkit import ConfigError, Node, connect, job, sync, web
 from clusterkit.locks import finished_file
 from clusterkit.store.named_storage import IMPLIED
 from clusterkit.testing import LocalCluster
@@ -67,6 +67,15 @@ def test_blocking_code_is_refused_too():
             node.jobs.enqueue(double, 1)
         with pytest.raises(ConfigError, match="no storage"):
             node.once("mail", print)
+
+
+def test_blocking_code_that_ran_before_a_lifespan_gets_its_memory():
+    with sync.Node("shop") as node:
+        node.store("carts").put("ada", 1)
+        lifespan = web.lifespan("shop", database="memory")
+        assert node.once("mail", print)
+        assert node.store("carts").get("ada") == 1
+    del lifespan  # its settings have applied until here
 
 
 @pytest.mark.parametrize("way", ["argument", "variable", "state_dir"])
