@@ -1,7 +1,7 @@
 """Lets all rings on one database share their locks, as they share their stores.
 
 A lock's key is ``lock/<ring>/<name>``. The first ring that uses locks in a database becomes its *home*, and its
-registers are the shared ones. A database with a single ring therefore keeps its keys, and pays nothing.
+registers are the shared ones. A database with a single ring therefore keeps its keys, and needs no extra writes.
 
 Every other ring takes the home's lock first, and then its own, which is the only one that its members of 0.12 know:
 
