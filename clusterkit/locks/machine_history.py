@@ -29,7 +29,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import batched
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from clusterkit.core.contexts import contextmanager
 from clusterkit.disk.sqlite import WRITE_TIMEOUT, SqliteFile, transaction
@@ -62,14 +62,6 @@ _RECORDS = (
     "SELECT key, version, value, (SELECT value FROM register WHERE key = 'memory/' || own.key) FROM register own"
     " WHERE key BETWEEN ? AND ? AND value IS NOT NULL"
 )
-
-
-class Handed(NamedTuple):
-    """What a lock remembers: when its job was done, if it was, and its highest token."""
-
-    key: str
-    done: float | None
-    token: int
 
 
 class MachineRegisters(OneMachine):
@@ -210,23 +202,21 @@ class MachineRegisters(OneMachine):
 
     # -- a database
 
-    async def hand_over(self, ring: str, database: str, *, may_begin: bool) -> tuple[int, list[Handed]]:
-        """Return the highest version of a ring's registers and their history, if the ring has moved to ``database``.
+    async def hand_over(self, ring: str, database: str, *, may_begin: bool) -> tuple[int, dict[str, Versioned]]:
+        """Return the highest version of a ring's registers and its lasting records, if it has moved to ``database``.
 
         With ``may_begin``, the ring moves there now, unless it has moved elsewhere before.
         """
         return await self._run(partial(self._hand_over, ring, database.encode(), may_begin))
 
-    def _hand_over(self, ring: str, database: bytes, may_begin: bool) -> tuple[int, list[Handed]]:
+    def _hand_over(self, ring: str, database: bytes, may_begin: bool) -> tuple[int, dict[str, Versioned]]:
         keys, moved = _range_of(ring), f"moved/{ring}"
         if may_begin and (seen := self._read(moved)).value is None:
             self._change(moved, seen, database, durable=True)
         if self._read(moved).value != database:
-            return 0, []
+            return 0, {}
         [(highest,)] = self._db.execute("SELECT max(version) FROM register WHERE key BETWEEN ? AND ?", keys)
-        records = {key: (LockRecord.unpack(value), version) for key, (version, value) in self._lasting(*keys).items()}
-        handed = [Handed(key, record.done, record.offset + version) for key, (record, version) in records.items()]
-        return max(highest or 0, self._file.value("SELECT lowest FROM place")), handed
+        return max(highest or 0, self._file.value("SELECT lowest FROM place")), self._lasting(*keys)
 
 
 @contextmanager

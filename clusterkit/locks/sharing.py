@@ -22,7 +22,7 @@ from clusterkit.locks.database import DatabaseRegisters
 from clusterkit.locks.history import AT_ONCE, remember
 from clusterkit.locks.machine_history import MachineRegisters
 from clusterkit.locks.record import LockRecord
-from clusterkit.locks.registers import HOME, prefix_of
+from clusterkit.locks.registers import HOME, Versioned, prefix_of
 from clusterkit.locks.session import Ticket
 from clusterkit.runtime import in_batches
 
@@ -90,14 +90,18 @@ async def _import_file(registers: DatabaseRegisters, file: MachineRegisters, rin
     finally:
         await file.aclose()
     await registers.raise_lowest(token)
-    await in_batches(AT_ONCE, (remember(registers, key, done=done, token=token) for key, done, token in records))
+    await in_batches(AT_ONCE, (_merge(registers, key, seen) for key, seen in records.items()))
 
 
 async def _import_ring(registers: DatabaseRegisters, ring: str, home: str) -> None:
     async def copy(name: str) -> None:
-        seen = await registers.read(prefix_of(ring) + name)
-        record = LockRecord.unpack(seen.value)
-        await remember(registers, prefix_of(home) + name, done=record.done, token=record.next_token(seen.version) - 1)
+        await _merge(registers, prefix_of(home) + name, await registers.read(prefix_of(ring) + name))
 
     # The home's names count too, because a register that has lost its row still has a version.
     await in_batches(AT_ONCE, map(copy, dict.fromkeys(await registers.names(ring) + await registers.names(home))))
+
+
+async def _merge(registers: DatabaseRegisters, key: str, other: Versioned) -> None:
+    """Add the finished job and the highest token of an ``other`` register to the register ``key``."""
+    record = LockRecord.unpack(other.value)
+    await remember(registers, key, done=record.done, token=record.next_token(other.version) - 1)

@@ -139,9 +139,9 @@ async def test_the_sample_with_marks_of_memory_and_of_a_move_is_read(tmp_path):
     (tmp_path / "locks").mkdir(mode=0o700)
     shutil.copy(SAMPLES / "locks-marks.sqlite", tmp_path / "locks" / "locks.sqlite")
     async with aclosing(await open_file(tmp_path / "locks", store=MemoryStore({"lock/shop/kept": True}))) as registers:
-        assert await registers.hand_over("shop", "sqlite-other", may_begin=True) == (0, [])
-        _, [handed] = await registers.hand_over("shop", "sqlite-5a", may_begin=False)
-        assert handed[:2] == (MAIL, 1.5)
+        assert await registers.hand_over("shop", "sqlite-other", may_begin=True) == (0, {})
+        _, handed = await registers.hand_over("shop", "sqlite-5a", may_begin=False)
+        assert {key: LockRecord.unpack(seen.value).done for key, seen in handed.items()} == {MAIL: 1.5}
         times = [(await record_of(registers, f"lock/shop/{name}")).done for name in ("mail", "kept", "gone")]
         assert times == [1.5, 2.5, None]
 
