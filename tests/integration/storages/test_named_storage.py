@@ -89,6 +89,13 @@ async def test_a_named_storage_serves_members_and_clients(way, tmp_path, monkeyp
         assert [await client.once("mail", nothing), await node.once("mail", nothing)] == [True, False]
 
 
+@pytest.mark.parametrize("database", [None, "memory"])
+async def test_only_a_group_that_has_not_chosen_memory_is_warned_when_its_data_ends(database, caplog):
+    async with Node("shop", database=database, config=PATIENT) as node:
+        await node.store("carts").put("ada", 1)
+    assert ("only in its memory" in caplog.text) == (database is None)
+
+
 async def test_a_test_cluster_implies_memory():
     async with LocalCluster(1) as cluster:
         for use in USES.values():

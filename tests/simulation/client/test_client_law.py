@@ -36,7 +36,11 @@ FAULTS = {  # what is replaced, by what, and where it shows
     "a commit does not guard its ticket": ("store.sql.plan.Plan._guard", guard_no_ticket, ("sqlite", "portal")),
     "a database ignores the flag": ("client.operations.RepeatedWrite", tickets.SharedWrite, ("sqlite", "client")),
     "a Portal claims again itself": ("store.store.RelayedId", int, ("sqlite", "portal")),
-    "a client ignores what was forgotten": ("portal.repeats.now", lambda: float("-inf"), ("ring", "portal")),
+    "a client ignores what was forgotten": (
+        "portal.repeats.waking_clock",
+        lambda: lambda: float("-inf"),
+        ("ring", "portal"),
+    ),
 }
 
 
