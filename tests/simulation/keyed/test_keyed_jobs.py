@@ -39,6 +39,8 @@ class Order(GenServer):
             self.note = object()
         if then == "delete":
             self.delete_state()
+        if then == "save":
+            await self.save_state()
         return job_id
 
     @call
@@ -64,10 +66,11 @@ async def shipped(node):
 
 
 @simulation
-async def test_a_caller_finds_the_job_even_behind_a_slow_handler_and_a_purged_job_stays_away():
+@pytest.mark.parametrize("then", ["", "save"])
+async def test_a_caller_finds_the_job_even_behind_a_slow_handler_and_a_purged_job_stays_away(then):
     async with shop(3) as sim:
         order = sim["a"].actors(Order)["7"]
-        paying, lingering = asyncio.ensure_future(order.pay()), asyncio.ensure_future(order.linger())
+        paying, lingering = asyncio.ensure_future(order.pay(then)), asyncio.ensure_future(order.linger())
         handle = sim["a"].jobs.handle(await paying)
         assert await handle.cancel()
         assert await handle.purge()
