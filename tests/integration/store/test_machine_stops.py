@@ -99,6 +99,23 @@ class Cart(GenServer):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("leave", [None, False])
+async def test_a_worker_without_a_directory_still_saves_when_all_stop_together(workers, leave):
+    holder, slowest = await workers.node(), await workers.node(None, call_timeout=5)
+    await holder.store("carts").put("ada", 1)
+    await slowest.store("carts").put("ada", 2)
+
+    async def put_late():
+        with slowest.delay_close():
+            await slowest.wait_closing()
+            await asyncio.sleep(2)
+            await slowest.store("carts").put("ada", 3)
+
+    await asyncio.gather(put_late(), slowest.aclose(), holder.aclose(leave=leave))
+    assert await (await workers.node()).store("carts").get("ada") == 3
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("machines", "slowest"), [("aaa", 0), ("aaa", 2), ("aabbcc", 0), ("aabbcc", 1)])
 async def test_the_slowest_worker_still_saves_when_all_stop_together(workers, machines, slowest):
     nodes = [await workers.on(machine) for machine in machines]
