@@ -3,7 +3,7 @@
 import asyncio
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -121,6 +121,25 @@ async def connection(store: LocalStore) -> AsyncIterator[Calls]:
 
 def put(once: str, step: Any = proto.WRITE, key: str = "order", **fields: Any) -> Any:
     return proto.PutRequest(key=key, value=once, once=once.encode(), step=step, **fields)
+
+
+async def test_an_orderly_restart_leaves_no_write_in_doubt(tmp_path: Path) -> None:
+    written = 0
+
+    async def keep_writing(key: str) -> None:
+        nonlocal written
+        while written < 200:
+            await client.set(key, "busy")
+            written += 1
+
+    async with AsyncExitStack() as stack:
+        async with LocalStore(tmp_path / "keys.sqlite") as store, Portal(store, "127.0.0.1:0") as portal:
+            client = await stack.enter_async_context(PortalClient(portal.address, timeout=HUNG))
+            writing = asyncio.gather(*map(keep_writing, "abcde"))
+            await client.set("first", "")
+        async with LocalStore(tmp_path / "keys.sqlite") as store, Portal(store, portal.address):
+            await writing
+    assert written >= 200
 
 
 async def test_a_query_and_a_copy_wait_for_the_write_that_is_running(tmp_path: Path) -> None:
