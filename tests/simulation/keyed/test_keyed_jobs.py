@@ -79,6 +79,29 @@ async def test_a_caller_finds_the_job_even_behind_a_slow_handler_and_a_purged_jo
         assert await shipped(sim["b"]) == {}
 
 
+class Trial(Order):
+    days: int
+
+    async def init(self) -> None:
+        if not self.days:
+            self.days = 30
+
+
+@simulation
+async def test_init_may_set_up_a_deleted_key_that_still_has_a_job(monkeypatch):
+    async def refuse(*_, **__):
+        raise NoQuorum("the queue is down")
+
+    async with shop(1) as sim:
+        with monkeypatch.context() as patched:
+            patched.setattr(JobTable, "write", refuse)
+            await sim["a"].actors(Trial)["7"].pay("delete")
+            await asyncio.sleep(0.5)
+        await asyncio.sleep(30)
+        assert await shipped(sim["a"]) == {"7": 1}
+        assert not await sim["a"].actors(Trial)["7"].is_paid()
+
+
 @simulation
 async def test_a_reply_does_not_wait_long_for_a_queue_that_hangs(monkeypatch):
     async with shop(1) as sim:
