@@ -17,17 +17,26 @@ from clusterkit.errors import ConfigError
 from clusterkit.values.records import is_record, record_of
 
 
-def class_attributes(cls: type) -> dict[str, Any]:
-    """Return the public attributes of a class and its bases."""
-    return {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items() if name[:1] != "_"}
+def class_attributes(cls: type, hidden: str | tuple[str, ...] = "_") -> dict[str, Any]:
+    """Return the attributes of a class and its bases, except those whose names begin with ``hidden``."""
+    attributes = (item for base in reversed(cls.__mro__) for item in vars(base).items())
+    return {name: value for name, value in attributes if not name.startswith(hidden)}
 
 
 def refuse_shared(cls: type, declared: Collection[str]) -> None:
-    """Raise `ConfigError` for a mutable class attribute that is not ``declared``."""
-    for name, value in class_attributes(cls).items():
-        if name not in declared and _is_mutable(value):
+    """Raise `ConfigError` for a mutable class attribute that is not ``declared``.
+
+    A private one is refused only if it is empty, and so is there to be filled.
+    """
+    for name, value in class_attributes(cls, hidden=("__", "_clusterkit_")).items():
+        if name in declared or not _is_mutable(value):
+            continue
+        if not name.startswith("_"):
             text = f"{cls.__name__}.{name} has no annotation, so all keys would share one {type(value).__name__}"
             raise ConfigError(f"{text}: annotate it with its type if it is state, or with ClassVar if it is not")
+        if is_blank(value):
+            text = f"all keys would share one {type(value).__name__} as {cls.__name__}.{name}"
+            raise ConfigError(f"{text}: create it in __init__, or annotate it with ClassVar if they should")
 
 
 def refuse_undeclared(cls: type, sample: Any, fields: Collection[str], declared: Collection[str]) -> None:

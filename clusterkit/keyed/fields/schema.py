@@ -78,7 +78,9 @@ class Schema:
 
         # A factory may create a subclass, whose annotations count for the attributes that `__init__` sets.
         in_subclass = [name for base in self.cls.__mro__ for name in written_annotations(base) if name in given]
-        self._declared = {*annotated, *in_subclass, *reserved, *constants}
+        # Only fields are copied for each key, so a private name needs ClassVar, unless its annotation is unknown.
+        counted = [name for name in annotated if name in public or name not in hints]
+        self._declared = {*counted, *in_subclass, *reserved, *constants}
         declarations.refuse_shared(self.cls, self._declared)
 
         self._defaults = {name: default_of(cls, name, hints[name]) for name in self._names if name not in given}

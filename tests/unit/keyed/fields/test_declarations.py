@@ -38,6 +38,12 @@ def test_a_mutable_class_attribute_is_refused_even_in_a_mixin_or_if_nothing_is_s
         Schema(cls, cls)
 
 
+@pytest.mark.parametrize("annotations", [{}, {"_seen": list[str]}])
+def test_an_empty_container_in_the_class_is_refused_even_if_it_is_private(annotations: dict[str, Any]) -> None:
+    with pytest.raises(ConfigError, match=r"share.*Cart\._seen.*__init__.*ClassVar"):
+        fields_of(class_with(_seen=[], __annotations__=annotations))
+
+
 @pytest.mark.parametrize("value", [0, 3, None, "lobby", (), cached_property(lambda _: 1)])
 def test_another_class_attribute_without_an_annotation_is_refused(value: Any) -> None:
     with pytest.raises(ConfigError, match=r"Cart\.total would not be saved.*ClassVar"):
@@ -59,7 +65,9 @@ def test_declared_attributes_constants_and_methods_are_accepted() -> None:
         MAXIMUM = 3
         owner = None
         mailbox = 10
-        _cache = {}  # noqa: RUF012
+        _prices = {"fig": 1}  # noqa: RUF012
+        _cache: ClassVar[dict[str, int]] = {}
+        _pool: ClassVar[dict[str, Unimported]] = {}  # noqa: F821
         Error = KeyError
         size = property(len)
         make = classmethod(lambda cls: cls())
