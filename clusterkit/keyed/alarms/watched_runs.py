@@ -6,7 +6,7 @@ Rules:
   been running it. `Alarm.is_running` is saved before a watched run begins. An alarm that is on time needs no write.
 - An alarm that is loaded with that mark has *lost* a run. That counts as a failure, and all its later runs are watched.
 - The first loss proves nothing, since the alarm may only have shared a process with the culprit. So each later run is
-  the only watched run of its node, in all classes, and only the loss of such a run can make us give the alarm up.
+  the only watched run of its node, in all classes, and an alarm is given up only after it has lost such a run.
 
 An alarm that cannot begin yet stays due, and the clock wakes its key again.
 """
@@ -17,9 +17,9 @@ from clusterkit.kernel.kernel import Kernel
 from clusterkit.keyed.model.snapshot import Alarm
 from clusterkit.runtime import now
 
-_LONGEST_RUN = 300.0  # seconds after which a run keeps no other from beginning, because its handler may hang
+_LONGEST_RUN = 300.0  # seconds after which a run no longer blocks other runs, because its handler may hang
 
-_RUNS: WeakKeyDictionary[Kernel, dict[object, tuple[Alarm, float]]] = WeakKeyDictionary()  # with their beginnings
+_RUNS: WeakKeyDictionary[Kernel, dict[object, tuple[Alarm, float]]] = WeakKeyDictionary()  # the alarm and start time
 
 
 def begin_run(kernel: Kernel, runner: object, alarm: Alarm) -> bool:

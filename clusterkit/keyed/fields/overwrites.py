@@ -32,6 +32,5 @@ def _is_kept(old: Any, new: Any) -> bool:
     if type(old) is type(new) is list:  # it may be a set, whose order means nothing
         is_extended = len(old) <= len(new) and all(map(_is_kept, old, new, strict=False))
         return is_extended or Counter(map(repr, old)) <= Counter(map(repr, new))
-    return (
-        old is None or (type(old) is str and not old) or repr(old) == repr(new) or (type(old) is int and new == old + 1)
-    )
+    is_unset = old is None or (type(old) is str and not old)
+    return is_unset or repr(old) == repr(new) or (type(old) is int and new == old + 1)
