@@ -10,6 +10,7 @@ from typing import Final, Literal, TypeAlias
 
 from clusterkit.actors.hosting.host import Host
 from clusterkit.errors import ConfigError
+from clusterkit.gossip.members import has_state_directory
 from clusterkit.store.sql.database import database_of
 
 MEMORY: Final = "memory"
@@ -39,8 +40,5 @@ def check_storage(node: Host, subject: str) -> None:
 
 def check_job_storage(node: Host) -> None:
     """Like `check_storage`, but another member's state directory counts too, because it then has the replicas."""
-    if not storage_of(node) and database_of(node) is None:
-        from clusterkit.store.replication.presence import has_state_directory  # noqa: PLC0415 - `Node` does without it
-
-        if not any(map(has_state_directory, node.ring.members)):
-            check_storage(node, "jobs and schedules")
+    if not storage_of(node) and database_of(node) is None and not any(map(has_state_directory, node.ring.members)):
+        check_storage(node, "jobs and schedules")
