@@ -24,7 +24,7 @@ _CLOSE = 1.0  # seconds to write the last invalidations
 
 
 class ChangeLog:
-    """Writes this node's invalidations of one group to the store ``shared``, and applies those of the other nodes."""
+    """Writes this node's invalidations of one group to the store ``shared``, and applies what other nodes write."""
 
     def __init__(self, group: str, shared: Store, cache: CacheStore, propagation: Propagation, parent: Tasks) -> None:
         self._is_due = asyncio.Event()  # there are invalidations for the next write

@@ -1,4 +1,4 @@
-"""What locks remember after their last holder: finished run-once jobs, and how high their fencing tokens have been."""
+"""The history of locks: finished run-once jobs, and how high their fencing tokens have been."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress

@@ -52,7 +52,7 @@ logger = logging.getLogger("clusterkit.locks")
 _LOST = (
     "the file of locks that the state directory %s was used with is lost or was replaced, and the directory has no"
     " usable copy of the finished jobs. Jobs that `once` has completed may run again. The locks are now in %s, and"
-    " tokens continue above those of the former file"
+    " tokens continue above the former file's"
 )
 _HIGHEST = "SELECT max(lowest, (SELECT coalesce(max(version), 0) FROM register)) FROM place"
 _PAGE = 1_000  # registers

@@ -30,7 +30,7 @@ from clusterkit.runtime import in_batches
 async def enter_both(
     client: LockClient, keys: list[str], size: int, deadline: float, *, once: bool, is_election: bool, shared: bool
 ) -> Ticket | None:
-    """Do what `LockClient.enter` does, for the key of the home and then that of the own ring."""
+    """Do what `LockClient.enter` does, first for the home's key and then for the own ring's."""
     # previous_release: keys of rings
     enter = partial(client.enter, size=size, deadline=deadline, once=once, is_election=is_election, shared=shared)
     skip = 1  # releasing the own lock uses up a token, even if the next request for the home's lock is already waiting

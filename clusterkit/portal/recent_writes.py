@@ -5,8 +5,8 @@ A ring or a database does this itself. The rules are those of `clusterkit.store.
 - A client that has had no answer asks about its write. It sends the write again only if `RecentWrites.memory` reaches
   back to its first attempt. Nothing is saved, so after a restart of the process it does not.
 - A query or a copy of a write waits for the copy that is running, which may be waiting for the disk.
-- An abandoned copy may arrive long after its repetition. So the outcome of a write that a client has asked about is kept
-  apart from the ordinary traffic, even if it is a conflict.
+- An abandoned copy may arrive long after its repetition. So the outcome of a write that a client has asked about is
+  kept apart from the ordinary traffic, even if it is a conflict.
 """
 
 import asyncio

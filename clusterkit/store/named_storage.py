@@ -17,9 +17,9 @@ MEMORY: Final = "memory"
 ONCE = "clusterkit.once"
 """The store with a key for each job of `once` that was finished in memory; see `clusterkit.locks.machine_history`."""
 IMPLIED = "CLUSTERKIT_TEST_KEEPS"
-"""A variable that names the storage of nodes which name none: `MEMORY`, or "files" to keep `once` in the locks' file."""
+"""A variable with the storage of nodes that name none: `MEMORY`, or "files" to keep `once` in the locks' file."""
 Storage: TypeAlias = Path | Literal["memory", ""]
-"""What a node without a database has named: its state directory or that of its parent, memory, or nothing."""
+"""The choice of a node without a database: its own or its parent's state directory, memory, or nothing."""
 
 
 def storage_of(node: Host) -> Path | str:

@@ -56,7 +56,7 @@ class Suspended(BaseException):
 
 
 class Diverged(BaseException):
-    """Leaves the function of a job that does not fit its stored steps. The job fails even if the function catches it."""
+    """Leaves the function of a job that does not fit its stored steps. The job fails even if it is caught."""
 
 
 class Link(Protocol):

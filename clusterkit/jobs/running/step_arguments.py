@@ -2,7 +2,7 @@
 
 Digests are stored, so the text behind them must never change. It is the same in every process: it has no module names
 and no addresses, and does not depend on the order of a set or a dict. Only data counts. Any other object, such as a
-client, has a state that may differ between runs for good reasons, so all such objects are alike.
+client, has a state that may rightly differ between runs, so all such objects are alike.
 """
 
 import sys

@@ -143,7 +143,7 @@ class PostgresTable(Table):
     async def _settle(self, keys: Container[str] | None = None) -> None:
         """Wait for the running additions to these keys, or to any key, whose callers have given up.
 
-        Their batch goes on for the other callers, and must not take effect after a later write.
+        Their batch continues for the other callers, and must not take effect after a later write.
         """
         if any(queued.future.done() and (keys is None or queued.operation.key in keys) for queued in self._adding):
             await self._has_added.wait()

@@ -1,4 +1,4 @@
-"""A worker of any release that takes a lock, writes under it, and runs numbered jobs with `once` until it is stopped."""
+"""A worker of any release that writes under a lock, and runs numbered jobs with `once`, until it is stopped."""
 
 import asyncio
 from itertools import count
