@@ -5,7 +5,7 @@ from itertools import count
 from time import monotonic
 
 import clusterkit
-from clusterkit import Config, Node, StaleToken
+from clusterkit import Config, Node, NoQuorum, StaleToken
 from clusterkit.testing.child import report
 
 
@@ -25,6 +25,9 @@ async def hold(node, stopping):
                 await node.store(f"reports of {node.ring.id}").put("today", lock.token, fence=lock)
             except StaleToken:
                 report(stale=lock.token)
+            except NoQuorum as error:  # the worker that held the state directory has stopped during the write
+                if error.executed != "maybe" or node.database is not None:
+                    raise
             await asyncio.sleep(0.01)
             report(held=[began, monotonic(), lock.token])
 
