@@ -20,7 +20,7 @@ AT_ONCE = ("--slow-handler=0", "--slow-lock=0", "--slow-subscriber=0", "--slow-j
 def nodes(tmp_path_factory):
     """A node in trouble, and a member that does not have its classes."""
     folder = tmp_path_factory.mktemp("trouble")
-    local = {"CLUSTERKIT_LOCAL_DIR": str(folder)}
+    local = {"CLUSTERKIT_LOCAL_DIR": str(folder), "CLUSTERKIT_DATABASE": "memory"}
     started = [plain := Started(folder, "plain", **local)]
     try:
         app = ("--app", "tests.integration.cli.troubled_app:main", "--seed", plain.address)

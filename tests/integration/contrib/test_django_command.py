@@ -172,7 +172,7 @@ async def test_a_worker_with_an_address_joins_through_a_seed(run, start):
     async with Node("seed@127.0.0.1:0", cookie=COOKIE) as node, asyncio.timeout(60):
         await node.ring.join("blue", [])
         options = "--address", "w@127.0.0.1:0", "--ring", "blue", "--seed", node.id.address, "--cookie-file", "cookie"
-        worker = await start(*WORKER, *options, "--job-drain-timeout", "0.1")
+        worker = await start(*WORKER, *options, "--job-drain-timeout", "0.1", "--database", "memory")
         await worker.printed("worker w has joined blue")
         await node.jobs.enqueue("endless")
         await worker.printed("runs on w")

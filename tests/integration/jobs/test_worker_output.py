@@ -87,7 +87,7 @@ async def test_with_a_log_level_the_lines_about_the_ring_and_the_metrics_have_a_
     write(PROJECT | {"shop/tasks.py": TASKS})
     command = WORKER if kind == "django" else (*WORK, "shop.tasks", "--address", "one@127.0.0.1:0", "--ring", "shop")
     options = "--burst", "--metrics", "127.0.0.1:0", "--log-level", "warning"
-    worker = await start(*command, *options, CLUSTERKIT_COOKIE=COOKIE)
+    worker = await start(*command, *options, CLUSTERKIT_COOKIE=COOKIE, CLUSTERKIT_DATABASE="memory")
     assert (await worker.code(), worker.count("serves its metrics")) == (0, 1), worker.lines
     untimed = [line for line in worker.lines if line and not TIME.match(line)]
     assert all(line.startswith(("  File", "    ")) for line in untimed), untimed  # the stack of a slow loop's warning
