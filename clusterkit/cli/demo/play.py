@@ -198,7 +198,7 @@ class Play:
 
     async def _shut_down(self) -> None:
         cluster, (*others, leaver) = self._cluster, self._cluster.nodes
-        self._show.step("Shut down", "On SIGTERM, a node finishes its work. These are also set to leave the cluster.")
+        self._show.step("Shut down", "On SIGTERM, a node finishes its work. These are set to leave too.")
         await together([cluster.stop([leaver], signal.SIGTERM), cluster.until_members(others)])
         self._show.fact(f"{leaver.name} has left, and is no longer listed as a member")
         await cluster.stop(others, signal.SIGTERM)
