@@ -23,7 +23,8 @@ def test_the_table_lists_every_variable_that_the_package_reads() -> None:
     named = set(re.findall(r"\bCLUSTERKIT_[A-Z_]*[A-Z]\b", code))
     for_the_shell = {"CLUSTERKIT_COMPLETE"}  # of click
     for_workers = {"CLUSTERKIT_AGENT", "CLUSTERKIT_TASK", "CLUSTERKIT_WORKER"}  # an agent sets them
-    of_config = {"CLUSTERKIT_VOTERS", "CLUSTERKIT_WEIGHT", "CLUSTERKIT_ENCRYPTION"}  # the page has one rule for them
+    # The page has one rule for these.
+    of_config = {"CLUSTERKIT_VOTERS", "CLUSTERKIT_WEIGHT", "CLUSTERKIT_ENCRYPTION", "CLUSTERKIT_LEAVE_ON_CLOSE"}
     of_django = {"CLUSTERKIT_TEST_JOBS", "CLUSTERKIT_TEST_STORAGE"}  # a setting, and what a test run tells its workers
     of_tests = {"CLUSTERKIT_TEST_KEEPS"}  # the storage that the plugin and a ProcessCluster imply
     refused = {"CLUSTERKIT_REJOIN"}  # a former setting
