@@ -6,6 +6,7 @@ import signal
 import pytest
 
 from clusterkit import NoQuorum
+from clusterkit.store.named_storage import IMPLIED
 from tests.integration.support.group_workers import (
     TIMEOUT,
     Workers,
@@ -62,7 +63,8 @@ async def test_a_process_that_dies_after_it_was_declared_down_is_known_to_be_dea
 
 
 @pytest.mark.parametrize("is_at_once", [False, True])
-async def test_the_last_member_warns_once_that_stored_keys_will_be_lost(workers, caplog, is_at_once):
+async def test_the_last_member_warns_once_that_stored_keys_will_be_lost(workers, caplog, is_at_once, monkeypatch):
+    monkeypatch.delenv(IMPLIED)  # a program that has chosen memory gets no warning
     nodes = [await workers.node(None) for _ in range(4)]
     await asyncio.gather(*(nodes[0].store("carts").put(str(number), number) for number in range(40)))
     if is_at_once:
