@@ -15,6 +15,8 @@ The rules, by the names under which `Story.broken` lists them:
 - ``lost``: every acknowledged write is in the store or in the actor's state at the end.
 - ``health``: no member blames itself for the silence of a computing child, or sweeps the ring because of it.
 - ``progress``: between the faults, the store and the actors of idle children answer promptly, while others compute.
+
+At the end, one child gets the work of `children_work`, which has further rules.
 """
 
 import asyncio
@@ -25,6 +27,7 @@ from itertools import count
 
 from clusterkit import CallTimeout, ClusterError, Config, MemberDown, MemberRemoved
 from clusterkit.runtime import now
+from tests.simulation.membership.children_work import WORK
 from tests.simulation.membership.families import Families, is_child, parent_of
 from tests.support.journals import Journal, Ledger, hold_journals
 
@@ -42,6 +45,7 @@ class Plan:
     removes: bool
     busy_share: float  # of the children
     computations: tuple[float, ...]  # the seconds that one may take
+    work: str  # a key of `WORK`
 
 
 def draw(seed):
@@ -67,6 +71,7 @@ def draw(seed):
         removes=chance.random() < 0.4,
         busy_share=chance.choice([0.3, 0.6, 1.0]),
         computations=chance.choice([(0.3, 1.0, 2.0), (0.3, 5.0, 40.0), (200.0,)]),
+        work=chance.choice(list(WORK)),
     )
 
 
@@ -125,6 +130,8 @@ class Story:
 
             self.fault = "the end"
             await self.check_writes()
+            self.fault = plan.work
+            await WORK[plan.work](self)
             for parent in self.parents:
                 self.sim.end_family(parent, reset=False)  # which takes less time than leaving
         return self.broken

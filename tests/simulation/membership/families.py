@@ -7,10 +7,12 @@ its settings, reports a child's end, and ends the children together with their p
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from clusterkit import ClusterError, Node
 from clusterkit.gossip.members import FAMILY_KEY, PARENT_KEY
 from clusterkit.gossip.protocol.detection import STALL_KEY
+from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 from clusterkit.testing.remote_payloads import look_remote
 from clusterkit.testing.sim_cluster import COOKIE
@@ -33,6 +35,7 @@ class Families(SimCluster):
     def __init__(self, setup, **options):
         super().__init__([], **options)
         self._setup = setup
+        self._busy_until = {}
 
     @property
     def running_names(self):
@@ -49,6 +52,24 @@ class Families(SimCluster):
         metadata = parent.ring.own_metadata
         metadata.put(FAMILY_KEY, metadata.meta.get(FAMILY_KEY, parent.id.incarnation))
         return await self.start(name, seeds=[parent.id.name])
+
+    def _clock(self, name):
+        return max(now(), self._busy_until.get(name, 0.0))
+
+    def _compute(self, name, seconds):
+        """Block a child as a computation would. Its handlers call this as ``self.node.compute(seconds)``.
+
+        Virtual time cannot pass within a callback. So the child's own clock runs ahead, and the child is paused until
+        the simulation has caught up.
+        """
+        until = self._busy_until[name] = self._clock(name) + seconds
+
+        def resume():
+            if self._busy_until[name] == until and name in self.running_names:
+                self.resume(name)
+
+        self.pause(name)
+        self.loop.call_at(until, resume, context=self.loop.wire)
 
     def kill_child(self, name):
         child = self[name].id
@@ -73,6 +94,8 @@ class Families(SimCluster):
         node._prepare(is_tagged=False)
         async with node:
             look_remote(node)
+            node.compute = partial(self._compute, life.name)
+            node.kernel.budget.clock = partial(self._clock, life.name)
             with suppress(ClusterError):  # it stays outside the ring, which the caller sees
                 await node.ring.join(self._ring, seeds)
             await self._setup(node)

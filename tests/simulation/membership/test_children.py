@@ -176,3 +176,16 @@ async def test_publish_waits_for_a_suspect_member_that_is_no_child_and_whose_sub
 
             asyncio.get_running_loop().call_later(1, sim.resume, "a")
             assert (await sim["b"].topic("news").publish("hello", timeout=30)).reached == ("a",)
+
+
+async def test_a_new_holder_waits_for_a_closing_child_that_still_runs_a_key():
+    async with Families(hold_journals, app=call_journals) as sim:
+        await start(sim, a=1, b=0)
+        slow = asyncio.create_task(sim["a"].actors(Journal)["key"].append(1, 1.5))
+        await asyncio.sleep(0.1)
+        closing = asyncio.create_task(sim.stop("a.1"))
+        await asyncio.sleep(0.1)
+        await sim.start_child("b.1")
+        await asyncio.sleep(0.1)
+        assert (await sim["b"].actors(Journal)["key"].append(2), await slow) == (1, 0)
+        await closing

@@ -12,8 +12,12 @@ from clusterkit.gossip.protocol import detection
 from clusterkit.gossip.protocol.upkeep import Upkeep
 from clusterkit.gossip.protocol.view import MemberView
 from clusterkit.gossip.ring import GossipRing
+from clusterkit.kernel.budget import HandlerBudget
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.keyed.placement.handover import KeyHandover
 from clusterkit.store.replication.presence import StorePresence
 from clusterkit.testing import simulate
+from clusterkit.topics import peers
 from tests.simulation.membership.children_law import Story, draw
 from tests.support.idle import no_write_is_accepted
 from tests.support.marks import with_essential
@@ -77,6 +81,10 @@ BUGS = {  # each with the rule that it breaks, a seed that shows it, and the rep
         136,
         [(Node, "_prepare", take_replicas), (StorePresence, "_read_peer", hold_replicas)],
     ),
+    "handlers have no budget": ("budget", 1, [(HandlerBudget, "is_used_up", lambda _: False)]),
+    "a large message gets no time": ("transfer", 2, [(Kernel, "is_transferring", lambda _: False)]),
+    "subscribers wait for every child": ("bystander", 8, [(peers, "PASSIVE_KEY", "unknown")]),
+    "keys wait for every child": ("bystander", 8, [(KeyHandover, "_is_stranger", lambda *_: False)]),
 }
 ESSENTIAL = {seed for _, seed, _ in BUGS.values()}
 QUICK = set(sorted(ESSENTIAL)[:2])
