@@ -8,7 +8,7 @@ Rules:
 
 - All handlers of the child share one budget. When it is used up, they wait in a line, and start in its order.
 - The loop then *rests*: it runs without starting a handler, for 1 % of the time for which it was blocked.
-- While a large message moves, the rest lasts as long as the loop was blocked, because the message moves only then.
+- A large message moves only while the loop runs. So meanwhile the loop rests after each block, and for as long.
 - Only time in which the loop is blocked counts, and not the time for which a handler awaits. A timer measures that:
   it is late by as much. So a handler pays only for one look at the clock.
 """
@@ -26,9 +26,11 @@ from clusterkit.runtime.waiter import resume
 
 # All in seconds, apart from the share.
 _TICK = 0.01  # from the first handler to the timer
-_LIMIT = 0.02  # by which the timer may be late
+# By how much the timer may be late. With less, a rest would interrupt an actor that keeps up with a burst of calls, and
+# its mailbox would overflow.
+_LIMIT = 0.25
 _REST_SHARE, _LONGEST_REST = 0.01, 0.25
-_SHORTEST_SLEEP = 0.001  # of an event loop, which would round a shorter one up
+_POLL = 0.001  # between two checks whether a large message still moves
 
 
 class HandlerBudget:
@@ -75,19 +77,14 @@ class HandlerBudget:
     def _measure(self, due: float) -> None:
         time = self.clock()
         self._ends, blocked = -inf, time - due
-        if self.line or blocked > _LIMIT:
-            self._rest(time + min(blocked * _REST_SHARE, _LONGEST_REST), time + blocked)
+        if self.line or blocked > _LIMIT or (blocked > _TICK and self._is_transferring()):
+            self._rest(min(blocked * _REST_SHARE, _LONGEST_REST), time + blocked)
 
-    def _rest(self, earliest_end: float, latest_end: float) -> None:
-        time = self.clock()
-        if time < earliest_end:
-            # The loop spins through a rest that is too short to sleep. Virtual time passes only in a sleep.
-            delay = earliest_end - time
-            if delay < _SHORTEST_SLEEP:
-                delay = _SHORTEST_SLEEP if is_simulated() else 0.0
-        elif time < latest_end and self._is_transferring():
-            delay = _SHORTEST_SLEEP
+    def _rest(self, seconds: float, latest_end: float) -> None:
+        self._timer.call_later(seconds, self._end_rest, latest_end, context=self._context)
+
+    def _end_rest(self, latest_end: float) -> None:
+        if self.clock() < latest_end and self._is_transferring():
+            self._rest(_POLL, latest_end)
         else:
             self._renew()
-            return
-        self._timer.call_later(delay, self._rest, earliest_end, latest_end, context=self._context)

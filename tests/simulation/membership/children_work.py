@@ -2,7 +2,7 @@
 
 The rules:
 
-- ``budget``: a backlog of short handlers in one child is answered and saved, and the child never becomes suspect.
+- ``budget``: a backlog of short handlers in one child is answered and saved, and the child does not stay suspect.
 - ``transfer``: only a few small calls pass a large request or reply.
 - ``pool``: once a call has timed out in a blocked child, the pool's calls go to the idle children.
 - ``bystander``: a blocked child delays neither a subscriber nor the keys of a class that it does not hold.
@@ -85,8 +85,11 @@ async def many_short_handlers(story):
         return await asyncio.gather(*map(send, range(min(400, int(16 / seconds)))), return_exceptions=True)
 
     sending = story.tasks.create_task(sim.run(caller, send_all()))
+    alive_at = now()
     while not sending.done():
-        story.expect("budget", sim[caller].ring.member(child).state is State.ALIVE, f"{child} was suspect")
+        if sim[caller].ring.member(child).state is State.ALIVE:
+            alive_at = now()
+        story.expect("budget", now() < alive_at + 3, f"{child} stayed suspect")
         await asyncio.sleep(0.1)
     errors = [outcome for outcome in sending.result() if isinstance(outcome, Exception)]
     story.expect("budget", not errors, f"{len(errors)} calls failed: {errors[:1]}")
@@ -97,23 +100,23 @@ async def a_large_transfer(story):
     child = chance.choice(story.children)
     small_caller, large_caller = chance.choices(story.parents, k=2)
     await start_model(story, child)
-    passed = 0
+    seconds, passed = chance.choice([0.05, 0.3, 2.0]), 0
 
     async def keep_asking():
         nonlocal passed
         while True:
-            await model_of(story, small_caller, child).call(Model.predict, 0.3)
+            await model_of(story, small_caller, child).call(Model.predict, seconds)
             passed += 1
 
     async def ask_once(arguments):
-        await model_of(story, large_caller, child).call(Model.predict, 0.3, *arguments)
+        await model_of(story, large_caller, child).call(Model.predict, seconds, *arguments)
 
     asking = story.tasks.create_task(sim.run(small_caller, keep_asking()))
     await asyncio.sleep(1)
     passed = 0
     await sim.run(large_caller, ask_once(chance.choice([(bytes(24 << 20), 0), (b"", 24 << 20)])))
     asking.cancel()
-    story.expect("transfer", passed <= 5, f"{passed} small calls passed a large one")
+    story.expect("transfer", passed <= 8, f"{passed} small calls passed a large one")
     await asyncio.sleep(1)
 
 

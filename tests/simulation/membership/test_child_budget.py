@@ -96,8 +96,8 @@ async def test_the_time_for_which_handlers_await_costs_nothing(sim):
 async def test_short_handlers_of_many_actors_start_a_whole_budget_at_a_time(sim):
     log = []
     workers = [await start(sim, Worker(log), f"worker-{number}") for number in range(300)]
-    await asyncio.gather(*(worker.call(Worker.work, 0.001) for worker in workers))
-    assert 8 <= sum(gap > 0.0015 for gap in gaps(log)) <= 12
+    await asyncio.gather(*(worker.call(Worker.work, 0.01) for worker in workers))
+    assert 8 <= sum(gap > 0.011 for gap in gaps(log)) <= 12
 
 
 async def test_a_backlog_of_one_actor_does_not_keep_another_waiting(sim):
@@ -106,7 +106,7 @@ async def test_a_backlog_of_one_actor_does_not_keep_another_waiting(sim):
     await asyncio.sleep(0.25)
     await other.call(Worker.work, 0, label=1)
     await backlog
-    assert [label for label, _ in log].index(1) <= 5
+    assert [label for label, _ in log].index(1) <= 9
 
 
 async def test_concurrent_handlers_start_in_their_order(sim):
@@ -157,6 +157,12 @@ async def test_a_local_burst_waits_for_an_actor_in_the_line(sim):
 
     await sim.run("a.1", send(sim["a.1"].ref(Worker, "worker")))
     assert len(log) == 50
+
+
+async def test_an_actor_that_keeps_up_with_a_burst_of_calls_refuses_none(sim):
+    worker = await start(sim, NarrowWorker(log := []))
+    await asyncio.gather(*(worker.call(Worker.work, 0.001) for _ in range(200)))
+    assert len(log) == 200
 
 
 async def test_a_large_message_that_is_stuck_lengthens_no_rest(sim):
