@@ -1,4 +1,4 @@
-"""All code that reads frames, bytecode or the heap, or that uses a private name of Python or of another library.
+"""All code that reads frames or the heap, or that uses a private name of Python or of another library.
 
 A new version of Python or of a library may break this code and no other, so look here first. The rules:
 
