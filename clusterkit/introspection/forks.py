@@ -1,4 +1,4 @@
-"""Repairs what a forked child has inherited from threads that it does not have: their loop, pools and locks.
+"""Resets the loop and pools that a forked child has inherited from threads that it lacks, and finds their locks.
 
 Except for `fork`, these functions run in the child while it has one thread, so nothing changes while they look.
 """
@@ -21,7 +21,7 @@ _MAX_DEPTH = 6  # containers between a lock and its owner
 _LOCK: type = type(threading.Lock())
 _RLOCK: type = type(threading.RLock())
 _CONTAINERS = (dict, list, tuple, CellType, threading.Condition, threading.Event)
-_RESET_ANYWAY = ("clusterkit", "threading", "_thread", "concurrent", "asyncio")  # packages whose locks no job waits for
+_IGNORED = ("clusterkit", "threading", "_thread", "concurrent", "asyncio")  # packages whose locks no job waits for
 _OF_THREADS = ("_threads", "_work_queue", "_idle_semaphore", "_shutdown_lock")  # attributes of a thread pool
 _KEPT: list[object] = []  # so that no finalizer touches what the parent uses
 
@@ -67,8 +67,8 @@ def renew_thread_pools() -> None:
 # -- locks
 
 
-def release_locks() -> Iterator[str]:
-    """Release the held locks that a job could reach, and yield a description of each.
+def held_locks() -> Iterator[str]:
+    """Return a description of each held lock that a job could reach.
 
     A lock counts if a module, class, function or object of the program owns it. The internal locks on which threads
     wait inside a `threading.Condition` have no such owner.
@@ -78,14 +78,7 @@ def release_locks() -> Iterator[str]:
     found = gc.get_referrers(*kinds)  # objects refer to their class
     held = tuple(lock for lock in found if type(lock) in kinds and id(lock) not in alive and _is_held(lock))
     found.clear()
-    for lock, name in _owned(held):
-        if isinstance(lock, asyncio.Lock):
-            lock.__init__()  # type: ignore[misc]
-        elif isinstance(lock, threading.Semaphore):
-            lock.__init__(getattr(lock, "_initial_value", 1))  # type: ignore[misc]
-        else:
-            lock._at_fork_reinit()  # as the standard library does with its own
-        yield name
+    return _owned(held)
 
 
 def _is_held(lock: Any) -> bool:
@@ -99,23 +92,21 @@ def _is_held(lock: Any) -> bool:
     return False
 
 
-def _owned(locks: tuple[Any, ...]) -> Iterator[tuple[Any, str]]:
-    """Yield the locks that belong to a module, class, function or object of the program, each with a description."""
+def _owned(locks: tuple[Any, ...]) -> Iterator[str]:
+    """Describe those of ``locks`` that belong to a module, class, function or object of the program."""
     for lock in locks:
         if type(lock) in (_LOCK, _RLOCK) and weakref.KeyedRef in map(type, weakref.getweakrefs(lock)):
-            yield lock, "a lock in a weak dictionary"
-    objects = locks
-    level = {id(lock): {place} for place, lock in enumerate(locks)}  # the locks that each object leads to
+            yield "a lock in a weak dictionary"
+    objects, level = locks, set(map(id, locks))  # the locks, and later the containers that lead to them
     for _ in range(_MAX_DEPTH):
         found = gc.get_referrers(*objects) if objects else []
-        above: dict[int, set[int]] = {}
+        above: set[int] = set()
         for referrer in found:
-            if referrer is not objects and referrer is not locks:
-                inside = {place for part in gc.get_referents(referrer) for place in level.get(id(part), ())}
-                if (owner := _describe(referrer, level)) is None:
-                    above |= {id(referrer): inside} if _is_container(referrer) else {}
-                elif owner.partition(".")[0] not in _RESET_ANYWAY:
-                    yield from ((locks[place], f"the lock of {owner}") for place in inside)
+            if (owner := _describe(referrer, level)) is None:
+                if _is_container(referrer) and referrer is not objects and referrer is not locks:
+                    above.add(id(referrer))
+            elif owner.partition(".")[0] not in _IGNORED:
+                yield f"the lock of {owner}"
         level, objects = above, tuple(referrer for referrer in found if id(referrer) in above)
         found.clear()
 
@@ -145,10 +136,9 @@ def _describe(holder: Any, parts: Collection[int]) -> str | None:
     return None if kind.__module__ == "functools" else f"{kind.__module__}.{kind.__qualname__}"
 
 
-def release_imports() -> Iterator[str]:
-    """Forget the imports that other threads have begun. A job that needs such a module would wait for them."""
+def unfinished_imports() -> Iterator[str]:
+    """Describe the imports that other threads have begun. A job that needs such a module would wait for them."""
     locks = vars(sys.modules["_frozen_importlib"]).get("_module_locks", {})
     for name, reference in list(locks.items()):
         if getattr(reference(), "owner", None) not in (None, threading.get_ident()):
-            del locks[name]
             yield f"the import lock of {name}"

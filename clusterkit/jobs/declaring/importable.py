@@ -1,4 +1,4 @@
-"""How a fresh interpreter finds the function of a job with ``process="spawn"``."""
+"""How a fresh interpreter finds the function of a job."""
 
 import pickle
 from collections.abc import Callable
@@ -31,12 +31,12 @@ def importable(function: Callable[..., Any]) -> Importable:
         packed = pickle.dumps(finder or function)
     except (pickle.PicklingError, AttributeError, TypeError) as error:
         raise ConfigError(
-            f'{function.__qualname__} has process="spawn", so its process has to import it by name: define it at the top'
-            " level of a module, and keep it under its own name"
+            f"a spawned process has to import {function.__qualname__} by name: define it at the top level of a module,"
+            " and keep it under its own name"
         ) from error
     if function.__module__ == "__main__" and not main_module():
         raise ConfigError(
-            f'{function.__qualname__} has process="spawn", and its process cannot import it from an interactive session or'
-            " a package's __main__.py: move it into a module"
+            f"a spawned process cannot import {function.__qualname__} from an interactive session or a"
+            " package's __main__.py: move it into a module"
         )
     return Importable(function.__module__, packed, finder is not None)

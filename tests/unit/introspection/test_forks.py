@@ -1,4 +1,4 @@
-"""A forked child finds and repairs each kind of state that the parent's threads have left."""
+"""A forked child finds or resets each kind of state that the parent's threads have left."""
 
 import subprocess
 import sys
@@ -28,11 +28,10 @@ plain, reentrant, bounded = threading.Lock(), threading.RLock(), threading.Bound
 of_asyncio = asyncio.Lock()
 hold(plain, reentrant, bounded)
 asyncio.run(of_asyncio.acquire())
-def check():
-    names = list(forks.release_locks())
-    are_free = all(lock.acquire(blocking=False) for lock in (plain, reentrant, bounded)) and not of_asyncio.locked()
-    return are_free and len(names) == 4
-in_child(check)
+owners = [type(f"Owner{number}", (), {"lock": globals().pop(name)}) for number, name in enumerate(
+    ["plain", "reentrant", "bounded", "of_asyncio"]
+)]
+in_child(lambda: set(forks.held_locks()) == {f"the lock of __main__.Owner{number}" for number in range(4)})
 """,
     "thread pools": """
 pool = concurrent.futures.ThreadPoolExecutor(1)
@@ -57,7 +56,7 @@ class Finder:
 sys.meta_path.append(Finder())
 threading.Thread(target=__import__, args=["slow"], daemon=True).start()
 is_importing.wait()
-in_child(lambda: list(forks.release_imports()) == ["the import lock of slow"])
+in_child(lambda: list(forks.unfinished_imports()) == ["the import lock of slow"])
 """,
     "the event loop": """
 def check():
