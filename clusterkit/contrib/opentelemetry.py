@@ -24,7 +24,7 @@ from clusterkit.system.forks import run_in_children
 
 __all__ = ["instrument", "uninstrument"]
 
-_MAX_BYTES = hooks.MAX_HEADER_BYTES // 2  # the rest is left for the program's own headers
+_MAX_COUNT, _MAX_BYTES = hooks.MAX_HEADERS // 2, hooks.MAX_HEADER_BYTES // 2  # the rest is for the program's headers
 
 
 class _Tracing:
@@ -100,10 +100,14 @@ def _sending(work: hooks.Work) -> Iterator[None]:
     with _span(work, "send", SpanKind.CLIENT if work.kind == "call" else SpanKind.PRODUCER):
         headers: dict[str, str] = {}
         propagate.inject(headers)
+        fields = propagate.get_global_textmap().fields
         if work.kind == "job":
-            hooks.mark_tracing(*propagate.get_global_textmap().fields)  # they may have been set after `instrument`
-        room = _MAX_BYTES  # baggage comes from outside, and too much of it must not fail a request
-        for name, value in sorted(headers.items(), key=lambda header: len(header[1])):
+            hooks.mark_tracing(*fields)  # they may have been set after `instrument`
+
+        # Baggage comes from outside, and too much of it must not fail a request. Some propagators give each item a
+        # header, which is none of their `fields`.
+        room, ranked = _MAX_BYTES, sorted(headers.items(), key=lambda header: (header[0] not in fields, len(header[1])))
+        for name, value in ranked[:_MAX_COUNT]:
             if (room := room - len(f"{name}{value}".encode())) >= 0:
                 work.headers[name] = value
         yield

@@ -7,12 +7,13 @@ from collections import Counter
 import httpx
 import pytest
 from fastapi import FastAPI
-from opentelemetry import baggage, context
+from opentelemetry import baggage, context, propagate
 from opentelemetry.instrumentation.fastapi import FastAPIInstrumentor
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
+from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from clusterkit import Config, GenServer, call, cast, current_job, job
 from clusterkit.contrib.opentelemetry import instrument, uninstrument
@@ -170,6 +171,21 @@ async def test_too_much_baggage_is_left_out_and_the_trace_continues(start_node, 
         assert await till.baggage() == expected
         context.detach(token)
     assert all(span.parent for span in provider.spans(SpanKind.SERVER))
+
+
+class HeaderForEachItem(TraceContextTextMapPropagator):
+    """Sends baggage as Jaeger's propagator does."""
+
+    def inject(self, carrier, *args, **kwargs):
+        carrier.update({f"item-{number}": "x" for number in range(20)})
+        super().inject(carrier, *args, **kwargs)
+
+
+async def test_too_many_headers_of_baggage_are_left_out_and_the_trace_continues(start_node, provider, monkeypatch):
+    monkeypatch.setattr(propagate, "get_global_textmap", HeaderForEachItem)
+    till = (await (await start_node("a")).start(Till())).proxy
+    await till.baggage()
+    assert [bool(span.parent) for span in provider.spans(SpanKind.SERVER)] == [True]
 
 
 async def test_unique_jobs_are_not_kept_apart_by_their_traces_or_baggage(start_node, provider):

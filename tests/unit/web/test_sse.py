@@ -200,3 +200,11 @@ async def test_bad_arguments_are_refused_before_the_response_begins(node):
     for name, value in (("encode", take), ("encode", "json"), ("heartbeat", 0), ("heartbeat", "5"), ("heartbeat", nan)):
         with pytest.raises(UsageError, match=name):
             event_stream(room.subscribe(), **{name: value})
+
+
+def test_an_id_with_many_long_names_fits_into_a_header():
+    seen = Seen()
+    for number in range(100):
+        seen.add(f"{number:064}", 1 << 62, number)
+    assert 5_000 < len(str(seen)) <= 6_000
+    assert not seen.add(f"{99:064}", 1 << 62, 99)
