@@ -2,7 +2,8 @@
 
 import asyncio
 import gc
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextvars import Context, ContextVar
 from types import BuiltinMethodType, FrameType, MethodType
 from typing import Any
 
@@ -10,6 +11,9 @@ from clusterkit.introspection.frames import awaited_in, place_of, suspended_fram
 
 MAX_DEPTH = 16  # tasks that await each other
 _PLAIN_ENDS = ("NoneType", "FutureIter", "tuple_iterator")  # what the innermost frame awaits: a future or a `Waiter`
+
+BLOCKING_CALL: ContextVar[object] = ContextVar("clusterkit_blocking_call")
+"""Identifies the call of the blocking API in which a thread waits. The tasks of that call inherit it."""
 
 
 class SuspendedCall:
@@ -109,3 +113,37 @@ def awaited_by(future: Any, depth: int = MAX_DEPTH, *, owns: bool = False) -> It
     for part in dict.fromkeys(awaited) if depth else ():
         if part is not None:
             yield from awaited_by(part, depth - 1, owns=owns)
+
+
+def needed_by(future: Any, tasks: Collection[Any], depth: int = MAX_DEPTH) -> set[Any]:
+    """Return those of ``tasks`` that a task or future is waiting for, or none if it can continue without them.
+
+    It follows asyncio's functions, and threads that use the blocking API. A timeout does not count as a way to
+    continue. A wait for an event or a queue is not followed, because anybody may end it.
+    """
+    if future in tasks:
+        return {future}
+
+    parts, is_one_enough = parts_of(future), False
+    if isinstance(future, asyncio.Task):
+        calls = suspended_calls(future)
+        parts = [waiter_of(future), *_of_thread(future, calls, tasks)]
+        for call in (call for call in calls if call.package == "asyncio"):
+            # The iterator of `asyncio.as_completed` has its unfinished futures in ``_todo``.
+            parts = getattr(call.variable("self"), "_todo", None) or call.awaited_futures() or parts
+            is_one_enough |= call.may_end_early(lambda _timeout: False)
+
+    found = [needed_by(part, tasks, depth - 1) for part in parts if depth]
+    if is_one_enough and not all(found):
+        return set()
+    return set().union(*found)
+
+
+def _of_thread(task: asyncio.Task[Any], calls: list[SuspendedCall], tasks: Collection[Any]) -> list[Any]:
+    """Return those of ``tasks`` that block the thread for which ``task`` waits in the last of its ``calls``.
+
+    `asyncio.to_thread` and its relatives in other libraries hold the context in which their thread runs.
+    """
+    contexts = [held for call in calls[-1:] for held in call.held_objects() if isinstance(held, Context)]
+    marks = {context.get(BLOCKING_CALL) for context in contexts} - {None, task.get_context().get(BLOCKING_CALL)}
+    return [other for mark in marks for other in tasks if other.get_context().get(BLOCKING_CALL) is mark]

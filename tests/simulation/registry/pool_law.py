@@ -7,7 +7,7 @@ The rules, by their names:
 
 - ``once``: a call runs at most once.
 - ``honest``: a call that raises with ``executed="no"`` has not run, and does not run later.
-- ``ends``: every call and block ends, also a block that calls its own pool.
+- ``ends``: every call and block ends, also a block that waits for its own pool, itself or through other tasks.
 - ``deadline``: a call ends at its caller's deadline.
 - ``answered``: in a calm seed, every call without a deadline returns, unless its block holds a worker that is lost.
 - ``idle``: in a calm seed, no worker is idle for three seconds while a call that it could take has not started.
@@ -269,7 +269,8 @@ class Story:
             with suppress(ClusterError):
                 async with pool.acquire():
                     await asyncio.sleep(0.1)
-                    await pool.call(Worker.work, request.number, 0)
+                    called = pool.call(Worker.work, request.number, 0)
+                    await (asyncio.gather(called) if request.number % 2 else called)
             request.has_ended = True
 
         for _ in range(len(self.workers) + 1):

@@ -31,13 +31,13 @@ def keep_the_actors_deadline(mailboxes, inbox, request, _seconds, timeout, remov
     return look(mailboxes, inbox, request, request.deadline - mailboxes.kernel.now(), timeout, remove_if)
 
 
-def forget_the_callers_deadline(watch, *arguments, create=Watch.__init__):
-    create(watch, *arguments)
+def forget_the_callers_deadline(watch, start=Watch.start):
+    start(watch)
     watch._deadline = inf
 
 
 def count_waiting_blocks_as_busy(queue, quiet_since=PoolQueue.quiet_since):
-    blocks, queue.blocks = queue.blocks, set()
+    blocks, queue.blocks = queue.blocks, {}
     since = quiet_since(queue)
     queue.blocks = blocks
     return since
@@ -54,7 +54,7 @@ BUGS = {  # each with the rule that it breaks, a seed that shows it, and the rep
     "a kept call expires at its actor": ("answered", 2, Mailboxes, "_look", keep_the_actors_deadline),
     "a missing method fails the call": ("answered", 0, pool, "_is_unable", nothing),
     "nobody looks for idle actors": ("idle", 14, Mailboxes, "probe", nothing),
-    "a kept call outlasts its deadline": ("deadline", 6, Watch, "__init__", forget_the_callers_deadline),
+    "a kept call outlasts its deadline": ("deadline", 6, Watch, "start", forget_the_callers_deadline),
     "no actor is ever stuck": ("ends", 2, Mailboxes, "_is_stuck", nothing),
     "a block that waits keeps its actor busy": ("ends", 0, PoolQueue, "quiet_since", count_waiting_blocks_as_busy),
     "only the first call can be overdue": ("accept", 0, PoolQueue, "overdue", check_only_the_first_call),

@@ -266,6 +266,33 @@ async def serve_as_child(sim, name):
     assert await pool_of(sim).call(Worker.work, 0) == name
 
 
+async def test_a_child_that_was_given_up_on_gets_calls_again_when_it_answers():
+    async with SimCluster(3) as sim:
+        await serve_as_child(sim, "b")
+        sim.pause("b")
+        (await soon(pool_of(sim).call(Worker.work, 1))).cancel()
+        await serve(sim, "c")
+        assert await asyncio.gather(*(pool_of(sim).call(Worker.work, 2) for _ in range(5))) == ["c"] * 5
+        sim.resume("b")
+        await asyncio.sleep(0.1)
+        assert {*await asyncio.gather(*(pool_of(sim).call(Worker.work, 3) for _ in range(2)))} == {"b", "c"}
+
+
+async def test_among_silent_children_a_call_goes_to_the_one_that_was_heard_last():
+    async with SimCluster(3) as sim:
+        await serve_as_child(sim, "b")
+        sim["c"].ring.own_metadata.put_all({PARENT_KEY: str(sim["a"].id), STALL_KEY: 300})
+        await serve(sim, "c")
+        sim.pause("b")
+        for _ in range(6):
+            sim.pause("c")
+            await asyncio.sleep(8)
+            called = await soon(pool_of(sim).call(Worker.work, 1))
+            sim.resume("c")
+            assert await called == "c"
+        sim.resume("b")
+
+
 @pytest.mark.parametrize(("seconds", "is_answered"), [(4.4, True), (5.6, False)])
 async def test_a_call_has_its_timeout_from_when_a_silent_child_answers(seconds, is_answered):
     async with SimCluster(5) as sim:
@@ -412,6 +439,85 @@ async def test_blocks_that_wait_for_their_own_pool_fail_and_name_the_mistake(acc
         pool = pool_of(sim, accept_timeout=accept_timeout)
         assert await seconds_to_fail(nested(), "a block of acquire") == expected
         assert await pool.call(Worker.work, 2) == "b"
+
+
+async def in_a_group(work):
+    try:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(work)
+            group.create_task(asyncio.sleep(1))
+    except* CallTimeout as errors:
+        raise errors.exceptions[0] from None
+
+
+async def with_wait(work, **options):
+    [done], _ = await asyncio.wait([asyncio.create_task(work)], **options)
+    await done
+
+
+async def as_completed(work):
+    for first in asyncio.as_completed([work, asyncio.sleep(0)]):
+        await first
+
+
+WAYS = {
+    "gather": lambda work: asyncio.gather(work, asyncio.sleep(1)),
+    "TaskGroup": in_a_group,
+    "create_task": asyncio.create_task,
+    "wait_for": lambda work: asyncio.wait_for(asyncio.create_task(work), 500),
+    "shield": asyncio.shield,
+    "wait": with_wait,
+    "wait for the first": partial(with_wait, return_when=asyncio.FIRST_COMPLETED),
+    "as_completed": as_completed,
+    "tasks in tasks": lambda work: asyncio.gather(in_a_group(with_wait(work))),
+}
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("inner", ["a call", "a block"])
+async def test_a_block_that_waits_for_its_pool_through_other_tasks_fails_too(way, inner):
+    async def use():
+        if inner == "a call":
+            await pool.call(Worker.work, 1)
+        async with pool.acquire():
+            pass
+
+    async def nested():
+        async with pool.acquire():
+            await WAYS[way](use())
+
+    async with SimCluster(1) as sim:
+        await serve(sim, "a")
+        pool = pool_of(sim, accept_timeout=float("inf"))
+        assert await seconds_to_fail(nested(), "a block of acquire") == 30
+        assert await pool.call(Worker.work, 2) == "a"
+
+
+async def test_a_block_that_waits_for_its_pool_is_served_when_another_block_ends():
+    async def hold():
+        async with pool_of(sim, per_actor=2).acquire():
+            await asyncio.sleep(80)
+
+    async with SimCluster(1) as sim:
+        await serve(sim, "a")
+        async with pool_of(sim, per_actor=2).acquire():
+            other = await soon(hold())
+            assert await asyncio.gather(pool_of(sim, per_actor=2).call(Worker.work, 1), other) == ["a", None]
+
+
+@pytest.mark.parametrize("way", ["an open TaskGroup", "the first of two", "a short wait"])
+async def test_a_task_that_its_block_can_do_without_waits_for_the_pool(way):
+    async with SimCluster(1) as sim:
+        await serve(sim, "a")
+        async with asyncio.TaskGroup() as group, pool_of(sim).acquire() as ref:
+            later = group.create_task(pool_of(sim).call(Worker.work, 1))
+            own = group.create_task(ref.call(Worker.long, 80))
+            if way == "the first of two":
+                await asyncio.wait([later, own], return_when=asyncio.FIRST_COMPLETED)
+            elif way == "a short wait":
+                await asyncio.wait([later], timeout=5)
+            await own
+        assert later.result() == "a"
 
 
 async def test_a_block_that_calls_its_pool_ends_although_a_stuck_actor_is_free():
