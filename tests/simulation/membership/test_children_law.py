@@ -1,6 +1,7 @@
 """Rings of parents and children through faults, on whole nodes, and planted bugs that must each break one rule."""
 
 import logging
+from math import inf
 from pathlib import Path
 from tempfile import mkdtemp
 
@@ -15,6 +16,7 @@ from clusterkit.gossip.ring import GossipRing
 from clusterkit.kernel.budget import HandlerBudget
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.keyed.placement.handover import KeyHandover
+from clusterkit.registry.pool_waits import Mailboxes
 from clusterkit.store.replication.presence import StorePresence
 from clusterkit.testing import simulate
 from clusterkit.topics import peers
@@ -83,6 +85,7 @@ BUGS = {  # each with the rule that it breaks, a seed that shows it, and the rep
     ),
     "handlers have no budget": ("budget", 1, [(HandlerBudget, "is_used_up", lambda _: False)]),
     "a large message gets no time": ("transfer", 2, [(Kernel, "is_transferring", lambda _: False)]),
+    "a pool uses silent children": ("pool", 6, [(Mailboxes, "silent_since", lambda *_: inf)]),
     "subscribers wait for every child": ("bystander", 8, [(peers, "PASSIVE_KEY", "unknown")]),
     "keys wait for every child": ("bystander", 8, [(KeyHandover, "_is_stranger", lambda *_: False)]),
 }

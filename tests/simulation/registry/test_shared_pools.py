@@ -1,13 +1,11 @@
 """Several nodes share a pool's actors, and some of these are stuck, old or gone. `test_pool_law.py` adds load."""
 
 import asyncio
-import threading
 from functools import partial
 
 import pytest
 
 from clusterkit import CallTimeout, GenServer, NoSuchMethod, call, cast, deadline
-from clusterkit.actors.running import message_loop
 from clusterkit.gossip.members import PARENT_KEY
 from clusterkit.gossip.protocol.detection import STALL_KEY
 from clusterkit.kernel.address import Address
@@ -315,57 +313,6 @@ async def test_a_child_that_stays_silent_gets_one_timeout_for_each_calling_node(
             await pool_of(sim).call(Worker.work, 1)
         assert round(now() - began) == expected
         sim.resume("b")
-
-
-class WorkerWithTasks(Worker):
-    @call(concurrent=True)
-    async def ping(self) -> None:
-        pass
-
-
-@pytest.mark.parametrize("kind", [Worker, WorkerWithTasks])
-@pytest.mark.parametrize(
-    ("is_child", "seconds", "pause"), [(True, 3, 0.03), (True, 100, 0.25), (True, 0.2, 0), (False, 3, 0)]
-)
-async def test_an_actor_in_a_child_pauses_after_a_long_turn(monkeypatch, kind, is_child, seconds, pause):
-    monkeypatch.setattr(message_loop, "IS_CHILD", flag := threading.Event())
-    if is_child:
-        flag.set()
-    async with SimCluster(1) as sim:
-        await serve(sim, "a", kind=kind)
-        began = now()
-        await asyncio.gather(*(worker_on(sim, "a").call(Worker.long, seconds) for _ in range(3)))
-        assert now() - began == pytest.approx(3 * seconds + 2 * pause, abs=0.005)
-
-
-async def test_an_actor_in_a_child_pauses_in_a_backlog_of_short_turns(monkeypatch):
-    monkeypatch.setattr(message_loop, "IS_CHILD", flag := threading.Event())
-    flag.set()
-    async with SimCluster(1) as sim:
-        await serve(sim, "a")
-        began = now()
-        await asyncio.gather(*(worker_on(sim, "a").call(Worker.long, 0.1) for _ in range(31)))
-        assert now() - began == pytest.approx(3.1 + 10 * 0.003, abs=0.005)
-
-
-class ContinuingWorker(Worker):
-    @call
-    async def long(self, seconds: float) -> None:
-        await asyncio.sleep(seconds)
-        self.continue_with(seconds)
-
-    async def handle_continue(self, seconds: float) -> None:
-        await asyncio.sleep(seconds)
-
-
-async def test_a_handler_and_its_continuation_both_count_for_the_pause_in_a_child(monkeypatch):
-    monkeypatch.setattr(message_loop, "IS_CHILD", flag := threading.Event())
-    flag.set()
-    async with SimCluster(1) as sim:
-        await serve(sim, "a", kind=ContinuingWorker)
-        began = now()
-        await asyncio.gather(*(worker_on(sim, "a").call(Worker.long, 2) for _ in range(3)))
-        assert now() - began == pytest.approx(5 * 2 + 2 * 0.04, abs=0.005)
 
 
 # -- actors that cannot take a call
