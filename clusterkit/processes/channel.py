@@ -28,11 +28,16 @@ async def receive(reader: asyncio.StreamReader) -> Any:
     return pickle.loads(await reader.readexactly(size))  # noqa: S301 - from a child of this process
 
 
+class _LastingConnection(Connection):
+    def __del__(self) -> None:
+        """Stay open while the interpreter exits, because the parent kills a child whose channel has ended."""
+
+
 class Channel:
     """The child's end of the channel, for any of its threads."""
 
     def __init__(self, descriptor: int) -> None:
-        self.connection = Connection(descriptor)
+        self.connection = _LastingConnection(descriptor)
         self.reading = threading.Lock()
         self._writing = threading.RLock()
         keep_from_children(self.connection)

@@ -1,9 +1,11 @@
 """How a fresh interpreter imports the program of its parent."""
 
+import multiprocessing.spawn
 import os
 import sys
 from importlib import import_module
 from pathlib import Path
+from typing import Any
 
 
 def main_module() -> dict[str, str]:
@@ -15,15 +17,31 @@ def main_module() -> dict[str, str]:
     return {"init_main_from_path": str(Path(file).absolute())} if file and Path(file).is_file() else {}
 
 
+def preparation() -> dict[str, Any]:
+    """Return the arguments of this process and its settings of `multiprocessing`, for `enter_program`."""
+    return {
+        "sys_argv": sys.argv,
+        "authkey": bytes(multiprocessing.current_process().authkey),
+        "start_method": multiprocessing.get_start_method(allow_none=True),
+    }
+
+
+def name_of(function: Any) -> tuple[str, str]:
+    """Return a module and a name for a function, or for an object's class, that are equal in parent and child."""
+    function = getattr(function, "func", function)  # of a partial
+    named = function if hasattr(function, "__qualname__") else type(function)
+    return str(getattr(named, "__module__", None)).replace("__mp_main__", "__main__"), named.__qualname__
+
+
 def django_settings() -> str:
     """Return the module of Django's settings, if this process has set Django up from one."""
     settings = getattr(sys.modules.get("django.conf"), "settings", None)
     return getattr(settings, "SETTINGS_MODULE", "") if settings is not None and settings.configured else ""
 
 
-def enter_program(argv: list[str], django_settings: str) -> None:
-    """Give a fresh interpreter the arguments of its parent, and set Django up if the parent has."""
-    sys.argv[:] = argv
+def enter_program(preparation: dict[str, Any], django_settings: str) -> None:
+    """Prepare a fresh interpreter as `multiprocessing` does, and set Django up if the parent has."""
+    multiprocessing.spawn.prepare(preparation)
     if django_settings:
         os.environ["DJANGO_SETTINGS_MODULE"] = django_settings
         import_module("django").setup()

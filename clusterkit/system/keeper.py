@@ -14,7 +14,7 @@ standard output. The command starts after one more byte, and never if the input 
 worker's log.
 
 There is one keeper for each worker, so it runs as ``python -S keeper.py`` and imports as little as possible.
-The scheduler's agent starts it, and `clusterkit.processes.nursery` uses `adopt_orphans` and `arm` for its children.
+The scheduler's agent starts it, and `clusterkit.processes.nursery` uses some of its functions for its children.
 """
 
 # ruff: noqa: PTH123, SIM105 - pathlib and contextlib would add to the memory of every keeper
@@ -190,7 +190,7 @@ class _Tree:
 
     def scan(self) -> None:
         """Forget the groups that have ended, and find new groups if /proc makes that cheap."""
-        for group in [group for group in self._groups if not _send(group, 0)]:
+        for group in [group for group in self._groups if not signal_group(group, 0)]:
             for descriptor in self._groups.pop(group):
                 os.close(descriptor)
         if self._can_list:
@@ -203,7 +203,7 @@ class _Tree:
 
             self._add([child.pid for child in psutil.Process().children(recursive=True)])
         for group in self._groups:
-            _send(group, number)
+            signal_group(group, number)
 
     def _add(self, pids: list[int]) -> None:
         for pid in pids:
@@ -231,7 +231,7 @@ def _list_descendants() -> list[int]:
     return found[1:]
 
 
-def _send(group: int, number: int) -> bool:
+def signal_group(group: int, number: int) -> bool:
     """Send a signal to a process group, and return whether any process got it."""
     try:
         os.killpg(group, number)

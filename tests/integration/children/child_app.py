@@ -5,6 +5,7 @@ import logging
 import os
 import re
 import sys
+import threading
 import time
 from pathlib import Path
 
@@ -50,6 +51,10 @@ class Worker(GenServer):
             return lock.token
 
     @call
+    async def variables(self) -> dict[str, str]:
+        return {name: value for name, value in os.environ.items() if name.endswith("_THREADS")}
+
+    @call
     async def settings(self) -> dict[str, float | None]:
         return {"watchdog": self.node.config.watchdog, "call_timeout": self.node.config.call_timeout}
 
@@ -90,6 +95,11 @@ async def serve_until(node: Node, gate: str) -> None:
     await serve(node)
     Path(f"{gate}.reached").touch()
     await eventually(Path(gate).exists, FOREVER)
+
+
+async def serve_with_endless_thread(node: Node) -> None:
+    await serve(node)
+    threading.Thread(target=threading.Event().wait).start()
 
 
 def do_nothing(node: Node) -> None: ...

@@ -28,7 +28,8 @@ class Program:
         await eventually(lambda: (self.folder / "ready").exists() or self.process.poll() is not None, WAIT)
         assert self.process.poll() is None, self.output
         self.descendants = psutil.Process(self.process.pid).children(recursive=True)
-        self.nursery, self.child, _command = self.descendants
+        ours = [process for process in self.descendants if "resource_tracker" not in " ".join(process.cmdline())]
+        self.nursery, self.child, _command = ours
 
     async def ended(self):
         """Wait until all processes are gone, and return the exit code of the program."""
@@ -129,8 +130,8 @@ def test_a_child_runs_its_exit_functions_in_a_program_without_log_handlers(tmp_p
 
 
 EXECUTOR_PROGRAM = """
-import asyncio, atexit, concurrent.futures, threading
-from clusterkit import Node
+import asyncio, atexit, concurrent.futures, sys, threading
+from clusterkit import Config, Node
 
 threads = concurrent.futures.ThreadPoolExecutor(2)
 
@@ -138,11 +139,12 @@ async def serve(node):
     global processes
     processes = concurrent.futures.ProcessPoolExecutor(1)
     await asyncio.wrap_future(processes.submit(abs, 1))
-    threads.submit(threading.Event().wait)
-    atexit.register(lambda: threads.submit(print, "finished").result())
+    if "endless" in sys.argv:
+        threads.submit(threading.Event().wait)
+    atexit.register(print, "finished")
 
 async def main():
-    async with Node("shop") as node:
+    async with Node("shop", config=Config(drain_timeout=2 if "endless" in sys.argv else 60)) as node:
         await node.start_processes(serve, 1)
 
 if __name__ == "__main__":
@@ -150,7 +152,13 @@ if __name__ == "__main__":
 """
 
 
-def test_a_child_ends_by_itself_with_an_open_process_pool_and_a_busy_thread(tmp_path):
+def test_a_child_ends_by_itself_with_an_open_process_pool(tmp_path):
     (tmp_path / "executors.py").write_text(EXECUTOR_PROGRAM)
     code, output = run(tmp_path, "executors.py")
     assert (code, "finished" in output, "killed" in output) == (0, True, False), output
+
+
+def test_a_child_whose_thread_never_ends_is_killed_and_the_log_says_why(tmp_path):
+    (tmp_path / "executors.py").write_text(EXECUTOR_PROGRAM)
+    code, output = run(tmp_path, "executors.py", "endless")
+    assert (code, "for its threads" in output) == (0, True), output

@@ -1,6 +1,7 @@
 """`Node.start_processes` refuses what cannot work, and a first start that fails leaves nothing behind."""
 
 import asyncio
+import multiprocessing
 import sys
 from functools import partial
 from importlib import import_module
@@ -51,6 +52,19 @@ async def test_a_setup_that_another_process_cannot_import_is_refused(node, monke
     for setup in (lambda _: None, nested, notebook.in_cell, partial(fail, how=(letter for letter in "abc"))):
         with pytest.raises(ConfigError, match="top level"):
             await node.start_processes(setup, 1)
+
+
+@pytest.mark.parametrize("kind", ["Queue", "Lock", "Pipe"])
+async def test_an_argument_that_only_multiprocessing_can_pass_is_refused(node, kind):
+    with pytest.raises(ConfigError, match="Manager"):
+        await node.start_processes(partial(fail, how=getattr(multiprocessing, kind)()), 1)
+
+
+async def test_a_frozen_program_is_refused(node, monkeypatch):
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+    with pytest.raises(ConfigError, match="frozen"):
+        await node.start_processes(serve, 1)
+    assert_nothing_is_left(node)
 
 
 async def test_a_node_that_is_not_open_or_in_no_ring_is_refused(start_node):

@@ -8,7 +8,8 @@ from functools import partial
 import pytest
 
 from clusterkit import CallError, NodeDown
-from tests.integration.children.child_app import Worker, fail_while, serve
+from clusterkit.node.child_start import TICK
+from tests.integration.children.child_app import Worker, fail_while, serve, serve_with_endless_thread
 from tests.integration.children.family import WAIT, failures, is_running, names, process_of, worker_on
 from tests.support.nodes import eventually
 
@@ -92,6 +93,26 @@ async def test_a_replacement_that_fails_is_tried_again_ever_more_slowly(start_no
     logged = failures(caplog)[:3]
     assert [re.search(r"in ([\d.]+) s", record.getMessage())[1] for record in logged] == ["0.1", "0.2", "0.4"]
     assert logged[1].exc_info[0] is LookupError
+
+
+async def test_the_delay_does_not_grow_for_children_that_have_answered_calls(node, caplog):
+    children = await node.start_processes(serve, 1)
+    [child] = children.nodes
+    for _ in range(3):
+        process = await process_of(node, child)
+        await asyncio.sleep(2 * TICK)  # a pulse tells the parent
+        await process_of(node, child)
+        process.kill()
+        child = await replacement(node, children, child)
+    assert [re.search(r"in ([\d.]+) s", record.getMessage())[1] for record in failures(caplog)] == ["0.1"] * 3
+
+
+async def test_a_thread_that_never_ends_does_not_keep_a_failed_child_from_being_replaced(node, caplog):
+    children = await node.start_processes(serve_with_endless_thread, 1)
+    [first] = children.nodes
+    await worker_on(node, first).cast(Worker.crash)
+    await replacement(node, children, first)
+    assert "weights" in failures(caplog)[0].getMessage()
 
 
 async def test_a_child_that_was_removed_from_the_ring_ends_and_is_replaced(start_node, caplog):
