@@ -1,6 +1,7 @@
 """Calls that compute for 20 ms in two child processes, compared with one node, xoscar and `ProcessPoolExecutor`.
 
-The start times end when the two workers have answered their first calls.
+The start times end when the two workers have answered their first calls. Another row multiplies matrices with numpy,
+compared with joblib. Neither side is told how many threads numpy may use.
 """
 
 import asyncio
@@ -18,6 +19,7 @@ from benchmarks.side_by_side import Comparison, Turn, compare, rate
 from clusterkit import GenServer, Node, call
 
 WORKERS, DURATION, BURST = 2, 0.02, 40  # processes; seconds for a call; calls in a turn
+SIDE = 800  # rows and columns of a matrix
 
 Send = Callable[[int], Awaitable[object]]
 Contestant = Callable[[], AbstractAsyncContextManager[Send]]
@@ -26,6 +28,12 @@ Contestant = Callable[[], AbstractAsyncContextManager[Send]]
 def compute(steps: int) -> int:
     """Compute in Python, which holds the interpreter lock."""
     return sum(step * step % 7 for step in range(steps))
+
+
+def multiply(side: int) -> float:
+    """Multiply two matrices, in as many threads as numpy has started."""
+    matrix = servers.library("numpy").ones((side, side))
+    return float((matrix @ matrix)[0, 0])
 
 
 def steps_for(seconds: float) -> int:
@@ -46,6 +54,11 @@ class Worker(GenServer):
         """Compute."""
         return compute(steps)
 
+    @call
+    async def multiply(self, side: int) -> float:
+        """Compute with numpy."""
+        return multiply(side)
+
 
 async def serve(node: Node) -> None:
     await node.start(Worker(), name="worker")
@@ -53,11 +66,11 @@ async def serve(node: Node) -> None:
 
 
 @asynccontextmanager
-async def children() -> AsyncIterator[Send]:
+async def children(handler: Any = Worker.work) -> AsyncIterator[Send]:
     async with Node("parent@127.0.0.1:0", cookie=COOKIE) as node:
         await node.ring.join("bench")
         await node.start_processes(serve, WORKERS)
-        yield partial(node.services.pool(Worker, "workers").call, Worker.work)
+        yield partial(node.services.pool(Worker, "workers").call, handler)
 
 
 @asynccontextmanager
@@ -93,6 +106,14 @@ async def xoscar_pool() -> AsyncIterator[Send]:
         yield send
 
 
+def joblib_rate(parallel: Any) -> float:
+    """Return the products per second of an open `joblib.Parallel`."""
+    task = servers.library("joblib").delayed(multiply)
+    began = time.perf_counter()
+    parallel(task(SIDE) for _ in range(BURST))
+    return BURST / (time.perf_counter() - began)
+
+
 async def start_time(contestant: Contestant) -> float:
     began = time.perf_counter()
     async with contestant() as send:
@@ -106,13 +127,17 @@ async def measure(rounds: int) -> str:
     rivals: dict[str, Contestant] = {"xoscar": xoscar_pool, "`ProcessPoolExecutor`": executor}
     async with AsyncExitStack() as stack:
 
-        async def turn(contestant: Contestant) -> Turn:
-            return partial(rate, await stack.enter_async_context(contestant()), steps, 60.0, callers=4 * WORKERS)
+        async def turn(contestant: Contestant, work: list[int] = steps) -> Turn:
+            return partial(rate, await stack.enter_async_context(contestant()), work, 60.0, callers=4 * WORKERS)
 
         rates = {name: await turn(rival) for name, rival in (rivals | {"one node": one_node}).items()}
         starts = {name: partial(start_time, rival) for name, rival in rivals.items()}
+        parallel = stack.enter_context(servers.library("joblib").Parallel(WORKERS))
+        with_joblib = partial(asyncio.to_thread, joblib_rate, parallel)  # the nodes' loop must keep running
+        products = await turn(partial(children, Worker.multiply), [SIDE] * BURST)
         rows = [
             Comparison("calls per second", await turn(children), rates),
+            Comparison("numpy's products per second", products, {"joblib": with_joblib}),
             Comparison("time to start", partial(start_time, children), starts, "s"),
         ]
         return await compare("two processes", rows, rounds)
@@ -120,5 +145,5 @@ async def measure(rounds: int) -> str:
 
 if __name__ == "__main__":
     options = report.parser(__doc__, rounds=15).parse_args()
-    versions = servers.require("xoscar")
+    versions = servers.require("xoscar", "joblib", "numpy")
     report.publish("cores", asyncio.run(measure(options.rounds)), options, versions)
