@@ -17,6 +17,15 @@ def main_module() -> dict[str, str]:
     return {"init_main_from_path": str(Path(file).absolute())} if file and Path(file).is_file() else {}
 
 
+def python() -> str:
+    """Return the program of an interpreter like this one."""
+    path = os.fsdecode(multiprocessing.spawn.get_executable() or "")
+    if not path or "uwsgi" in Path(path).name:  # a server that embeds Python gives its own program
+        path = str(Path(sys.prefix, "bin", "python3"))
+        multiprocessing.spawn.set_executable(path)  # for the resource tracker
+    return path
+
+
 def preparation() -> dict[str, Any]:
     """Return the arguments of this process and its settings of `multiprocessing`, for `enter_program`."""
     return {

@@ -20,7 +20,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from multiprocessing.shared_memory import SharedMemory
+from importlib import import_module
 from pathlib import Path
 
 from clusterkit import JobFailed, Node, ProcessDied, job
@@ -47,6 +47,15 @@ def mask(record):
 
 
 logger.addFilter(Stamp("imported"))
+
+
+def shared_memory():
+    """Import the module late, because a child reaches its parent's resource tracker differently before that."""
+    return import_module("multiprocessing.shared_memory")
+
+
+if "IMPORTS_EARLY" in os.environ:
+    shared_memory()
 
 
 # -- what the other process does
@@ -80,7 +89,7 @@ def attach():
     Path("started").touch()
     while not Path("name").exists():
         time.sleep(0.01)
-    kept.append(SharedMemory(Path("name").read_text()))
+    kept.append(shared_memory().SharedMemory(Path("name").read_text()))
     kept[-1].buf[0] = 7
     time.sleep(0.5)  # a resource tracker of its own would be running by now
 
@@ -171,13 +180,13 @@ async def memory(way):
     running = asyncio.create_task(run(way, attach))
     while not (Path("started").exists() or running.done()):
         await asyncio.sleep(0.01)
-    shared = SharedMemory(create=True, size=1)
+    shared = shared_memory().SharedMemory(create=True, size=1)
     Path("draft").write_text(shared.name)
     Path("draft").rename("name")
     await running
 
     await asyncio.sleep(0.5)
-    again = SharedMemory(shared.name)
+    again = shared_memory().SharedMemory(shared.name)
     again.unlink()
     return again.buf[0]
 

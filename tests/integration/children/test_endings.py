@@ -28,8 +28,7 @@ class Program:
         await eventually(lambda: (self.folder / "ready").exists() or self.process.poll() is not None, WAIT)
         assert self.process.poll() is None, self.output
         self.descendants = psutil.Process(self.process.pid).children(recursive=True)
-        ours = [process for process in self.descendants if "resource_tracker" not in " ".join(process.cmdline())]
-        self.nursery, self.child, _command = ours
+        self.nursery, self.child, _command = self.descendants
 
     async def ended(self):
         """Wait until all processes are gone, and return the exit code of the program."""

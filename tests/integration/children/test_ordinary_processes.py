@@ -4,7 +4,9 @@ import asyncio
 import json
 import os
 import re
+import threading
 from contextlib import suppress
+from multiprocessing.shared_memory import SharedMemory
 from pathlib import Path
 
 import psutil
@@ -49,8 +51,10 @@ def test_each_record_passes_each_filter_once_as_in_one_process(tmp_path, way):
     assert re.findall("unhandled .*", (tmp_path / "output").read_text()) == ["unhandled ****"]
 
 
+@pytest.mark.parametrize("imports", ["EARLY", "LATE"])
 @pytest.mark.parametrize("way", ["multiprocessing", *OURS])
-def test_shared_memory_of_the_parent_outlasts_a_process_that_has_used_it(tmp_path, way):
+def test_shared_memory_of_the_parent_outlasts_a_process_that_has_used_it(tmp_path, monkeypatch, way, imports):
+    monkeypatch.setenv(f"IMPORTS_{imports}", "1")
     assert result_of(tmp_path, "memory", way) == 7
     assert "leaked" not in (tmp_path / "output").read_text()
 
@@ -84,6 +88,17 @@ async def test_a_command_that_ignores_sigterm_ends_with_its_cancelled_job(node, 
     finally:
         with suppress(psutil.NoSuchProcess):
             command.kill()
+
+
+@job(process=True, retries=0, recycle_after=1)
+def leave_a_thread() -> None:
+    threading.Thread(target=threading.Event().wait, daemon=False).start()
+
+
+async def test_a_jobs_process_whose_thread_never_ends_is_killed_and_the_log_says_why(node, caplog):
+    node.jobs.work(leave_a_thread)
+    await (await node.jobs.enqueue(leave_a_thread)).result(timeout=WAIT)
+    await eventually(lambda: "for its threads" in caplog.text, WAIT)
 
 
 # -- the threads of numeric libraries
@@ -143,3 +158,29 @@ def test_numpy_at_the_top_of_the_script_starts_no_threads_in_two_children_on_two
     (tmp_path / "matrices.py").write_text(NUMPY_PROGRAM)
     code, output = run(tmp_path, "matrices.py")
     assert (code, output.count("more threads: 0")) == (0, 2), output
+
+
+CREATES = """
+import asyncio, os
+from clusterkit import Node
+
+def serve(node):
+    from multiprocessing.shared_memory import SharedMemory
+    print("name:", SharedMemory(create=True, size=1).name)
+    os._exit(1)
+
+async def main():
+    async with Node("creates") as node:
+        await asyncio.gather(node.start_processes(serve, 1), return_exceptions=True)
+
+if __name__ == "__main__":
+    asyncio.run(main())
+"""
+
+
+def test_memory_that_a_dead_child_has_created_is_freed_by_a_parent_that_uses_none_itself(tmp_path):
+    (tmp_path / "creates.py").write_text(CREATES)
+    code, output = run(tmp_path, tmp_path / "creates.py")
+    assert code == 0, output
+    with pytest.raises(FileNotFoundError):
+        SharedMemory(re.search("name: (.*)", output)[1], track=False)
