@@ -119,3 +119,30 @@ async def test_a_subscriber_waits_for_a_child_that_has_used_a_topic(sim):
     asyncio.get_running_loop().call_later(2, sim.resume, "a.1")
     async with sim["c"].topic("news", history=5).subscribe() as news:
         assert await values_within(news, 5) == ["first"]
+
+
+@pytest.mark.parametrize("delay", [step / 1000 for step in range(8, 20, 2)])
+async def test_a_child_that_subscribes_during_a_join_and_then_computes_misses_nothing(sim, delay):
+    async def listen(child):
+        await asyncio.sleep(delay)
+        async with child.topic("news").subscribe() as news:
+            child.compute(8)
+            subscribed.set()
+            return await values_within(news, 20)
+
+    subscribed = asyncio.Event()
+    listening = asyncio.create_task(sim.run("a.1", listen(sim["a.1"])))
+    await sim.start("c", seeds=["b"])
+    await subscribed.wait()
+    await sim["c"].topic("news").publish("hello")
+    assert "hello" in await listening
+
+
+async def test_a_new_member_publishes_and_closes_without_waiting_for_a_blocked_child(sim):
+    sim.pause("a.1")
+    await sim.start("c", seeds=["b"])
+    async with asyncio.timeout(0.1):
+        assert (await sim["c"].topic("news").publish("hello")).missed == ()
+    async with asyncio.timeout(1):
+        await sim.run("c", sim["c"].topic.aclose())
+    sim.resume("a.1")
