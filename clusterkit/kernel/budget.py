@@ -8,6 +8,7 @@ Rules:
 
 - All handlers of the child share one budget. When it is used up, they wait in a line, and start in its order.
 - The loop then *rests*: it runs without starting a handler, for 1 % of the time for which it was blocked.
+- An actor that was idle skips the line if calls fill its mailbox, because it may be fast enough to refuse none.
 - A large message moves only while the loop runs. So meanwhile the loop rests after each block, and for as long.
 - Only time in which the loop is blocked counts, and not the time for which a handler awaits. A timer measures that:
   it is late by as much. So a handler pays only for one look at the clock.
@@ -17,9 +18,10 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from contextvars import copy_context
+from functools import partial
 from math import inf
 
-from clusterkit.kernel.mailbox import Arrival
+from clusterkit.kernel.mailbox import Arrival, Inbox
 from clusterkit.runtime import is_simulated, machine_time, now
 from clusterkit.runtime.timer import ResettableTimer
 from clusterkit.runtime.waiter import resume
@@ -42,49 +44,59 @@ class HandlerBudget:
         self._is_transferring = is_transferring
         self._loop = asyncio.get_running_loop()
         self._context = copy_context()  # for the timer, which must not keep a handler's variables
-        self._timer = ResettableTimer(self._loop)
+        self.timer = ResettableTimer(self._loop)  # the kernel cancels it when it closes
         self._ends = -inf  # until when handlers may start; in the past while the loop rests, or the timer is not set
+        self._skips_end = inf  # until when the actors that skip the line may start handlers
 
     def is_used_up(self) -> bool:
         """Return whether a handler must `wait` before it starts."""
         if self.clock() <= self._ends:
             return False
-        if self._timer.is_set:
+        if self.timer.is_set:
             return True
         self._renew()
         return False
 
-    def wait(self) -> Arrival:
-        """Join the line. Await the result at once: it returns when the handler may start."""
-        self.line.append(place := Arrival(self._loop))
-        return place
+    def wait(self, idle: Inbox | None = None) -> Arrival:
+        """Join the line. Await the result at once: it returns when the handler may start.
 
-    def close(self) -> None:
-        """Stop the timer. All actors have ended."""
-        self._timer.cancel()
-        self._ends = inf
+        ``idle`` is the actor's mailbox if the actor has kept up with its messages so far.
+        """
+        self.line.append(place := Arrival(self._loop))
+        if idle is not None:
+            idle.skip_line = partial(self._skip_line, place)
+        return place
 
     def _renew(self) -> None:
         """Begin a new budget, and start the waiting handlers until it is used up."""
         due = self.clock() + _TICK
-        self._ends = due + _LIMIT
-        self._timer.call_later(_TICK, self._measure, due, context=self._context)
+        self._ends, self._skips_end = due + _LIMIT, inf
+        self.timer.call_later(_TICK, self._measure, due, context=self._context)
         while self.line and self.clock() <= self._ends:
-            if not (place := self.line.popleft()).is_done:  # otherwise its task was cancelled
-                place.is_done = True
-                resume(self._loop, [place])
+            self._start(self.line.popleft())
+
+    def _skip_line(self, place: Arrival) -> None:
+        """Start one actor now. All that skip the line during a rest share one further budget."""
+        self._skips_end = min(self._skips_end, self.clock() + _LIMIT)
+        if self.clock() < self._skips_end:
+            ends, self._ends = self._ends, self._skips_end
+            self._start(place)
+            self._ends = ends
+
+    def _start(self, place: Arrival) -> None:
+        if not place.is_done:  # otherwise it has skipped the line, or its task was cancelled
+            place.is_done = True
+            resume(self._loop, [place])
 
     def _measure(self, due: float) -> None:
         time = self.clock()
         self._ends, blocked = -inf, time - due
         if self.line or blocked > _LIMIT or (blocked > _TICK and self._is_transferring()):
-            self._rest(min(blocked * _REST_SHARE, _LONGEST_REST), time + blocked)
-
-    def _rest(self, seconds: float, latest_end: float) -> None:
-        self._timer.call_later(seconds, self._end_rest, latest_end, context=self._context)
+            rest = min(blocked * _REST_SHARE, _LONGEST_REST)
+            self.timer.call_later(rest, self._end_rest, time + blocked, context=self._context)
 
     def _end_rest(self, latest_end: float) -> None:
         if self.clock() < latest_end and self._is_transferring():
-            self._rest(_POLL, latest_end)
+            self.timer.call_later(_POLL, self._end_rest, latest_end, context=self._context)
         else:
             self._renew()

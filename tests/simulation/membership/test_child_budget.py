@@ -180,3 +180,51 @@ async def test_a_large_message_that_is_stuck_lengthens_no_rest(sim):
     sim.resume("a.2")
     with pytest.raises(CallTimeout):
         await stuck
+
+
+async def test_a_burst_of_calls_is_not_refused_because_another_actor_computes(sim):
+    busy, narrow = await start(sim, Worker([]), "busy"), await start(sim, NarrowWorker(log := []), "narrow")
+    backlog = asyncio.gather(*(busy.call(Worker.work, 1) for _ in range(2)))
+    await asyncio.sleep(0.5)
+    await asyncio.gather(backlog, *(narrow.call(Worker.work, 0.0001) for _ in range(200)))
+    assert len(log) == 200
+
+
+@pytest.mark.parametrize(("seconds", "most"), [(1, 6), (0.01, 31)])
+async def test_a_slow_actor_keeps_its_limit_while_another_actor_computes(sim, seconds, most):
+    busy, narrow = await start(sim, Worker([]), "busy"), await start(sim, NarrowWorker(log := []), "narrow")
+    backlog = asyncio.gather(*(busy.call(Worker.work, 1) for _ in range(2)))
+    await asyncio.sleep(0.5)
+    await asyncio.gather(backlog, *(narrow.call(Worker.work, seconds) for _ in range(200)), return_exceptions=True)
+    assert len(log) <= most
+
+
+class Forwarder(Worker):
+    @cast
+    async def forward_later(self) -> None:
+        self.node.compute(0.3)
+        self.continue_with(None)
+
+    async def handle_continue(self, _argument: None) -> None:
+        await self.forward()
+
+    @cast
+    async def forward(self) -> None:
+        self.node.compute(0.3)
+        await self.node.ref(Worker, "sink").cast(Worker.note, 0)
+
+
+class ForwarderWithTasks(Forwarder, WorkerWithTasks):
+    pass
+
+
+@pytest.mark.parametrize("kind", [Forwarder, ForwarderWithTasks])
+@pytest.mark.parametrize("continues", [False, True])
+async def test_a_close_waits_for_the_work_in_the_line_before_it_stops_any_actor(sim, kind, continues):
+    forwarders = [await start(sim, kind([]), f"forwarder-{number}") for number in range(4)]
+    await start(sim, Worker(log := []), "sink")  # the first to stop
+    for forwarder in forwarders:
+        await forwarder.cast(Forwarder.forward_later if continues else Forwarder.forward)
+    await asyncio.sleep(0.01)
+    await sim.run("a.1", sim["a.1"].aclose())
+    assert len(log) == 4
