@@ -15,11 +15,13 @@ WAIT = 30.0
 
 
 @pytest.fixture
-def pair():
+async def pair():
     """Return a nursery whose process is played by the test, and the socket on which that gets its requests."""
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        yield Nursery(ours, 0, lambda: False), theirs
+        nursery = Nursery(ours, 0, lambda: True)
+        yield nursery, theirs
+        await nursery.wait()
 
 
 @pytest.fixture
