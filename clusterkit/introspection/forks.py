@@ -55,13 +55,11 @@ def renew_thread_pools() -> None:
 
     A pool would otherwise rely on the parent's threads, which do not exist in the child.
     """
-    if (module := sys.modules.get("concurrent.futures.thread")) is not None:
-        kind = vars(module)["ThreadPoolExecutor"]
-        for pool in instances(kind):
-            if (state := vars(pool)).get("_threads"):
-                _KEPT.append(state.copy())
-                fresh = vars(kind())
-                state.update({name: fresh[name] for name in _OF_THREADS if name in fresh})
+    for pool in instances(concurrent.futures.thread.ThreadPoolExecutor):
+        if (state := vars(pool)).get("_threads"):
+            _KEPT.append(state.copy())
+            fresh = vars(concurrent.futures.thread.ThreadPoolExecutor())
+            state.update({name: fresh[name] for name in _OF_THREADS if name in fresh})
 
 
 # -- locks
@@ -74,9 +72,8 @@ def held_locks() -> Iterator[str]:
     wait inside a `threading.Condition` have no such owner.
     """
     kinds = (_LOCK, _RLOCK, asyncio.Lock, threading.Semaphore, threading.BoundedSemaphore)
-    alive = {id(getattr(thread, "_tstate_lock", None)) for thread in threading.enumerate()}  # held while they run
     found = gc.get_referrers(*kinds)  # objects refer to their class
-    held = tuple(lock for lock in found if type(lock) in kinds and id(lock) not in alive and _is_held(lock))
+    held = tuple(lock for lock in found if type(lock) in kinds and _is_held(lock))
     found.clear()
     return _owned(held)
 
@@ -84,12 +81,7 @@ def held_locks() -> Iterator[str]:
 def _is_held(lock: Any) -> bool:
     if isinstance(lock, threading.Semaphore):
         return bool(vars(lock).get("_value", 1) < vars(lock).get("_initial_value", 1))
-    if not hasattr(lock, "_is_owned"):
-        return bool(vars(lock).get("_locked") if isinstance(lock, asyncio.Lock) else lock.locked())
-    if lock._is_owned() or not lock.acquire(blocking=False):  # `threading.Condition` uses it too
-        return True
-    lock.release()
-    return False
+    return bool(lock.locked())
 
 
 def _owned(locks: tuple[Any, ...]) -> Iterator[str]:

@@ -27,12 +27,11 @@ def python() -> str:
 
 
 def preparation() -> dict[str, Any]:
-    """Return the arguments of this process and its settings of `multiprocessing`, for `enter_program`."""
-    return {
-        "sys_argv": sys.argv,
-        "authkey": bytes(multiprocessing.current_process().authkey),
-        "start_method": multiprocessing.get_start_method(allow_none=True),
-    }
+    """Return the arguments of this process and its key for `multiprocessing`, for `enter_program`.
+
+    The start method is left out, or `multiprocessing.set_start_method` would raise an error in the child.
+    """
+    return {"sys_argv": sys.argv, "authkey": bytes(multiprocessing.current_process().authkey)}
 
 
 def name_of(function: Any) -> tuple[str, str]:

@@ -6,11 +6,13 @@ The arguments are the scenario, the kind of that process, and optionally the sta
 
 import asyncio
 import atexit
+import gc
 import gzip
 import io
 import json
 import logging
 import multiprocessing
+import multiprocessing.util
 import os
 import re
 import signal
@@ -23,7 +25,7 @@ from functools import partial
 from importlib import import_module
 from pathlib import Path
 
-from clusterkit import JobFailed, Node, ProcessDied, job
+from clusterkit import JobFailed, Node, ProcessDied, job, sync
 
 kept = []
 logger, audit = logging.getLogger("shop"), logging.getLogger("audit")
@@ -66,11 +68,15 @@ def write_late(name):
     Path(name).write_text("written")
 
 
+def start_thread():
+    threading.Thread(target=write_late, args=["thread"]).start()
+
+
 def write():
     kept.extend([Path("text").open("w"), Path("bytes").open("w+b"), gzip.open("zipped", "wt")])  # noqa: SIM115
     for file in kept[-3:]:
         file.write(b"written" if file.name == "bytes" else "written")
-    threading.Thread(target=write_late, args=["thread"]).start()
+    start_thread()
     kept.append(pool := ThreadPoolExecutor(1))
     pool.submit(time.sleep, 0.2)
     pool.submit(write_late, "pool")
@@ -113,7 +119,20 @@ def die():
 
 def inherit(*queues):
     for queue in queues:
-        queue.put(multiprocessing.get_start_method())
+        queue.put("reached")
+
+
+def choose_method():
+    multiprocessing.set_start_method("spawn")
+    Path("method").write_text(multiprocessing.get_start_method())
+
+
+def make_temporary_folder():
+    Path("folder").write_text(multiprocessing.util.get_temp_dir())
+
+
+def unfreeze():
+    gc.unfreeze()
 
 
 # -- the ways to start it
@@ -202,10 +221,39 @@ async def killed(way):
 
 
 async def manager(way):
-    multiprocessing.set_start_method("spawn")
     with multiprocessing.Manager() as shared:
         await run(way, inherit, queue := shared.Queue())
         return queue.get_nowait()
+
+
+async def method(way):
+    multiprocessing.set_start_method("spawn")
+    await run(way, choose_method)
+    return Path("method").read_text()
+
+
+async def finalizers(way):
+    own = multiprocessing.util.Finalize(None, Path("finalized").touch, exitpriority=0)
+    await run(way, make_temporary_folder)
+    own.cancel()
+    return [Path(Path("folder").read_text()).exists(), Path("finalized").exists()]
+
+
+async def unfrozen(way):
+    with Path("parent").open("w") as own:
+        own.write("once")
+        await run(way, unfreeze)
+    return Path("parent").read_text()
+
+
+async def blocking(way):
+    def work():
+        with sync.Node("shop", database="memory") as node:
+            node.jobs.work(globals()[way])
+            node.jobs.enqueue(globals()[way], "start_thread").result()
+
+    await asyncio.to_thread(work)
+    return Path("thread").read_text()
 
 
 def main(scenario, way):

@@ -68,8 +68,25 @@ def test_joblib_computes_and_leaves_no_file(tmp_path, scenario, way):
 
 
 @pytest.mark.parametrize("way", ["multiprocessing", "child"])
-def test_a_proxy_of_a_manager_and_the_start_method_reach_the_process(tmp_path, way):
-    assert result_of(tmp_path, "manager", way) == "spawn"
+def test_a_proxy_of_a_manager_reaches_the_process(tmp_path, way):
+    assert result_of(tmp_path, "manager", way) == "reached"
+
+
+@pytest.mark.parametrize("way", ["child", "spawned"])
+def test_a_fresh_interpreter_may_choose_its_start_method_after_its_parent_has(tmp_path, way):
+    assert result_of(tmp_path, "method", way) == "spawn"
+
+
+def test_a_fork_waits_for_its_threads_although_a_daemon_thread_has_forked_it(tmp_path):
+    assert result_of(tmp_path, "blocking", "forked") == "written"
+
+
+def test_a_fork_runs_its_own_finalizers_of_multiprocessing_and_none_of_its_parent(tmp_path):
+    assert result_of(tmp_path, "finalizers", "forked") == [False, False]
+
+
+def test_a_fork_that_unfreezes_the_heap_does_not_write_the_buffers_of_its_parent(tmp_path):
+    assert result_of(tmp_path, "unfrozen", "forked") == "once"
 
 
 @job(process=True, retries=0)

@@ -26,7 +26,7 @@ def test_the_steps_of_an_exit_can_be_taken_by_hand():
     program = """
 import atexit, os, threading
 atexit.register(print, "forgotten")
-forget_exit_functions()
+reset_exit()
 atexit.register(print, "exit function")
 may_end = threading.Event()
 threading.Thread(target=lambda: may_end.wait() and print("thread")).start()
