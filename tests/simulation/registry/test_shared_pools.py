@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from clusterkit import CallTimeout, GenServer, NoSuchMethod, call, cast, deadline
+from clusterkit import CallTimeout, GenServer, NoSuchMethod, call, cast, deadline, hooks
 from clusterkit.gossip.members import PARENT_KEY
 from clusterkit.gossip.protocol.detection import STALL_KEY
 from clusterkit.kernel.address import Address
@@ -122,6 +122,24 @@ async def test_a_queued_call_moves_to_an_idle_actor_and_that_is_no_failure(host,
         await asyncio.sleep(1)
         assert begun == [1]
         assert not sim["a"].kernel.telemetry.call_failures.totals.total()
+
+
+@pytest.mark.parametrize("way", ["a call", "a block"])
+async def test_a_call_with_a_hook_keeps_its_place_in_a_mailbox(way):
+    async with SimCluster(2) as sim:
+        await serve(sim, "b")
+        busy = await soon(worker_on(sim, "b").call(Worker.long, 60))
+        hook = hooks.on_send(lambda work: begun.append(work.name))
+        try:
+            if way == "a call":
+                assert await pool_of(sim).call(Worker.work, 1) == "b"
+            else:
+                async with pool_of(sim).acquire() as ref:
+                    assert await ref.call(Worker.work, 1) == "b"
+        finally:
+            hooks.remove(hook)
+        await busy
+        assert begun == ["work", 1]
 
 
 @pytest.mark.parametrize("trouble", ["hangs", "is suspended", "stops"])
