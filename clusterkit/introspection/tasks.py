@@ -4,7 +4,7 @@ import asyncio
 import gc
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextvars import Context, ContextVar
-from types import BuiltinMethodType, FrameType, MethodType
+from types import AsyncGeneratorType, BuiltinMethodType, FrameType, MethodType
 from typing import Any
 
 from clusterkit.introspection.frames import awaited_in, place_of, suspended_frames
@@ -126,7 +126,7 @@ def needed_by(future: Any, tasks: Collection[Any], depth: int = MAX_DEPTH) -> se
 
     parts, is_one_enough = parts_of(future), False
     if isinstance(future, asyncio.Task):
-        calls = suspended_calls(future)
+        calls = list(_calls_through_generators(future.get_coro()))
         parts = [waiter_of(future), *_of_thread(future, calls, tasks)]
         for call in (call for call in calls if call.package == "asyncio"):
             # The iterator of `asyncio.as_completed` has its unfinished futures in ``_todo``.
@@ -137,6 +137,16 @@ def needed_by(future: Any, tasks: Collection[Any], depth: int = MAX_DEPTH) -> se
     if is_one_enough and not all(found):
         return set()
     return set().union(*found)
+
+
+def _calls_through_generators(awaited: Any) -> Iterator[SuspendedCall]:
+    """Yield the coroutines in ``awaited``, outermost first, including those that an async generator awaits."""
+    for coroutine, frame in suspended_frames(awaited):
+        yield SuspendedCall(coroutine, frame)
+        awaited = awaited_in(coroutine)
+    match gc.get_referents(awaited):  # the awaitable of a generator's step has no attribute for its generator
+        case [AsyncGeneratorType() as generator, *_]:
+            yield from _calls_through_generators(generator.ag_await)
 
 
 def _of_thread(task: asyncio.Task[Any], calls: list[SuspendedCall], tasks: Collection[Any]) -> list[Any]:

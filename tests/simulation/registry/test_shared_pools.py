@@ -425,6 +425,18 @@ async def as_completed(work):
         await first
 
 
+async def in_a_generator(way, work):
+    async def inner():
+        yield await way(work)
+
+    async def outer():
+        async for item in inner():
+            yield item
+
+    async for _ in outer():
+        pass
+
+
 WAYS = {
     "gather": lambda work: asyncio.gather(work, asyncio.sleep(1)),
     "TaskGroup": in_a_group,
@@ -435,6 +447,8 @@ WAYS = {
     "wait for the first": partial(with_wait, return_when=asyncio.FIRST_COMPLETED),
     "as_completed": as_completed,
     "tasks in tasks": lambda work: asyncio.gather(in_a_group(with_wait(work))),
+    "TaskGroup in a generator": partial(in_a_generator, in_a_group),
+    "wait in a generator": partial(in_a_generator, with_wait),
 }
 
 
