@@ -28,9 +28,10 @@ from clusterkit.runtime.waiter import resume
 
 # All in seconds, apart from the share.
 _TICK = 0.01  # from the first handler to the timer
-# By how much the timer may be late. With less, a rest would interrupt an actor that keeps up with a burst of calls, and
-# its mailbox would overflow.
+# For how long the loop may be blocked between two rests. With less, a rest would interrupt an actor that keeps up with
+# a burst of calls, and its mailbox would overflow.
 _LIMIT = 0.25
+_JITTER = 0.002  # by which the timer of an idle loop may be late
 _REST_SHARE, _LONGEST_REST = 0.01, 0.25
 _POLL = 0.001  # between two checks whether a large message still moves
 
@@ -46,6 +47,7 @@ class HandlerBudget:
         self._context = copy_context()  # for the timer, which must not keep a handler's variables
         self.timer = ResettableTimer(self._loop)  # the kernel cancels it when it closes
         self._ends = -inf  # until when handlers may start; in the past while the loop rests, or the timer is not set
+        self._blocked = 0.0  # seconds since the last rest
         self._skips_end = inf  # until when the actors that skip the line may start handlers
 
     def is_used_up(self) -> bool:
@@ -68,9 +70,9 @@ class HandlerBudget:
         return place
 
     def _renew(self) -> None:
-        """Begin a new budget, and start the waiting handlers until it is used up."""
+        """Begin to measure, and start the waiting handlers until the budget is used up."""
         due = self.clock() + _TICK
-        self._ends, self._skips_end = due + _LIMIT, inf
+        self._ends, self._skips_end = due + _LIMIT - self._blocked, inf
         self.timer.call_later(_TICK, self._measure, due, context=self._context)
         while self.line and self.clock() <= self._ends:
             self._start(self.line.popleft())
@@ -91,8 +93,13 @@ class HandlerBudget:
     def _measure(self, due: float) -> None:
         time = self.clock()
         self._ends, blocked = -inf, time - due
-        if self.line or blocked > _LIMIT or (blocked > _TICK and self._is_transferring()):
-            rest = min(blocked * _REST_SHARE, _LONGEST_REST)
+        if blocked > _JITTER:
+            self._blocked += blocked
+
+        # Short blocks add up too. Without any rest, the loop would keep reading its sockets in the same order,
+        # and the caller on the first socket could get twice the turns of the others.
+        if self.line or self._blocked > _LIMIT or (blocked > _TICK and self._is_transferring()):
+            rest, self._blocked = min(self._blocked * _REST_SHARE, _LONGEST_REST), 0.0
             self.timer.call_later(rest, self._end_rest, time + blocked, context=self._context)
 
     def _end_rest(self, latest_end: float) -> None:

@@ -86,6 +86,15 @@ async def test_the_loop_rests_after_a_long_handler(sim, kind, seconds, rest):
     assert gaps(log) == pytest.approx([seconds + rest] * 2, abs=0.002)
 
 
+@pytest.mark.parametrize(("earlier", "rest"), [(0.05, 0), (0.2, 0.0028)])
+async def test_short_blocks_add_up_to_a_rest(sim, earlier, rest):
+    worker = await start(sim, Worker(log := []))
+    await worker.call(Worker.work, earlier)
+    await asyncio.sleep(1)
+    await asyncio.gather(*(worker.call(Worker.work, 0.1) for _ in range(2)))
+    assert gaps(log)[-1] == pytest.approx(0.1 + rest, abs=0.0005)
+
+
 async def test_the_time_for_which_handlers_await_costs_nothing(sim):
     worker = await start(sim, Worker([]))
     began = now()
