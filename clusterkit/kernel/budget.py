@@ -60,7 +60,7 @@ class HandlerBudget:
         return False
 
     def wait(self, idle: Inbox | None = None) -> Arrival:
-        """Join the line. Await the result at once: it returns when the handler may start.
+        """Join the line. Await the result immediately: it returns when the handler may start.
 
         ``idle`` is the actor's mailbox if the actor has kept up with its messages so far.
         """
