@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from clusterkit import GenServer, Lagged, call
+from clusterkit import GenServer, Lagged, call, connect
 from clusterkit.runtime import now
+from clusterkit.testing.sim_cluster import COOKIE
 from tests.simulation.membership.families import Families
 
 pytestmark = pytest.mark.simulation
@@ -146,3 +147,25 @@ async def test_a_new_member_publishes_and_closes_without_waiting_for_a_blocked_c
     async with asyncio.timeout(1):
         await sim.run("c", sim["c"].topic.aclose())
     sim.resume("a.1")
+
+
+@pytest.mark.parametrize("subscribes_after", [0.1, 20])
+async def test_the_first_message_of_a_child_reaches_a_subscriber_after_a_network_split(sim, subscribes_after):
+    await sim["b"].topic("other").publish("all members now use topics")
+    await asyncio.sleep(1)
+    sim.partition(["a", "a.1", "a.2"], ["b"])
+    await asyncio.sleep(subscribes_after)
+    async with sim["b"].topic("news").subscribe() as news:
+        await reporter_of(sim).call(Reporter.report, 0)
+        sim.heal()
+        assert "done" in await values_within(news, 30)
+
+
+async def test_a_client_subscribes_during_a_computation_and_gets_its_first_message(sim):
+    report = asyncio.create_task(reporter_of(sim).call(Reporter.report, 10))
+    await asyncio.sleep(0.5)
+    async with connect(sim["b"].id.address, cookie=COOKIE, network=sim.world.network("client")) as client:
+        async with asyncio.timeout(0.2):
+            news = await client.topic("news", history=5).subscribe().__aenter__()
+        assert await values_within(news, 20) == ["done"]
+    assert await report == ("b",)

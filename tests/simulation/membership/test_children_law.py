@@ -89,7 +89,7 @@ BUGS = {  # each with the rule that it breaks, a seed that shows it, and the rep
     "subscribers wait for every child": ("bystander", 8, [(peers, "PASSIVE_KEY", "unknown")]),
     "keys wait for every child": ("bystander", 8, [(KeyHandover, "_is_stranger", lambda *_: False)]),
 }
-ESSENTIAL = {seed for _, seed, _ in BUGS.values()}
+ESSENTIAL = {seed for _, seed, _ in BUGS.values()} | {111}  # in 111, a child has given up another class before
 QUICK = set(sorted(ESSENTIAL)[:2])
 
 
