@@ -11,10 +11,11 @@ from typing import Any, Protocol, TypedDict, cast
 from clusterkit.client.target import Cookie
 from clusterkit.config import SETTINGS, Config
 from clusterkit.core.misuse import advice_for_keyword
+from clusterkit.core.redaction import hides_variables
 from clusterkit.disk.local_dir import local_dir
 from clusterkit.errors import ConfigError
 from clusterkit.gossip.discovery import Seeds
-from clusterkit.settings.variables import warn_of_settings
+from clusterkit.settings.node import resolve_settings
 from clusterkit.sync.django_settings import options_of
 from clusterkit.transport.tls import TLS
 
@@ -108,12 +109,17 @@ def contradiction(first: dict[str, Any], second: dict[str, Any]) -> str:
     return next((key for key, value in first.items() if second.get(key, value) != value), "")
 
 
-def warn_of_second_member(group: str, key: str) -> None:
-    """Warn that a lifespan cannot share its member, because of the setting ``key``."""
-    warn_of_settings(
-        f"the lifespan of {group!r} and a back end or clusterkit.sync.Node differ in {key}=, so this process has two"
-        " members, and a blocking call from the event loop may time out. Give the setting only to the lifespan"
-    )
+@hides_variables
+def differences(group: str, opened: dict[str, Any], wanted: dict[str, Any]) -> list[str]:
+    """Return the names of the settings in which those that a member was ``opened`` with differ from the ``wanted``.
+
+    A value that the member has from a variable is no difference.
+    """
+    keys = sorted(key for key in opened.keys() | wanted.keys() if opened.get(key) != wanted.get(key))
+    if not keys:
+        return []
+    old, new = (resolve_settings(group, **settings) for settings in (opened, wanted))
+    return [key for key in keys if key == "tls" or getattr(old, key) != getattr(new, key)]
 
 
 def with_django_settings(group: str, settings: dict[str, Any]) -> dict[str, Any]:
@@ -131,5 +137,5 @@ def conflict(group: str, problem: str) -> ConfigError:
     """Return the error for settings that cannot be combined in one member."""
     return ConfigError(  # without the values, which may be secrets
         f"the node of {group!r} {problem}. A process has one node per group: give the same settings to"
-        " clusterkit.sync.Node, to every back end and to the lifespan, or to only one of them"
+        " clusterkit.sync.Node, to every back end and to the lifespan, or to only one that exists before the first use"
     )

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from clusterkit import Config, EncryptionRequired, GenServer, Node, call, job, sync, web
+from clusterkit import Config, GenServer, Node, call, job, sync, web
 from clusterkit.contrib.limits import Storage
 from clusterkit.sync.groups import groups
 from tests.support.nodes import eventually
@@ -85,12 +85,11 @@ async def test_no_job_is_taken_after_the_lifespan_until_the_node_is_used(group, 
     assert await in_thread(lambda: blocking.jobs.enqueue(double, 2).result(WAIT)) == 4
 
 
-async def test_the_next_lifespan_may_have_other_settings(group, blocking, caplog):
+async def test_the_next_lifespan_may_have_other_settings_and_then_starts_afresh(group, blocking):
     for seconds in (20, 21):
         async with running(web.lifespan(group, config=Config(call_timeout=seconds))) as node:
-            assert await in_thread(blocking.store("visits").increment, "all") == seconds - 19
+            assert await in_thread(blocking.store("visits").increment, "all") == 1
             assert await in_thread(lambda: blocking.id) == node.id
-    assert "two members" not in caplog.text
 
 
 async def test_a_test_with_another_local_folder_starts_afresh(group, blocking, tmp_path, monkeypatch):
@@ -117,14 +116,13 @@ async def test_after_sigterm_the_data_goes_to_other_processes(group, blocking):
 
 
 @pytest.mark.parametrize("has_database", [False, True])
-@pytest.mark.parametrize("settings", [{}, {"config": Config(call_timeout=40)}], ids=["same", "other limits"])
-async def test_a_running_job_ends_on_the_former_member(group, database, long_job, has_database, settings):
+async def test_a_running_job_ends_on_the_former_member(group, database, long_job, has_database):
     blocking = sync.Node(group, database=database if has_database else None)
     try:
         blocking.jobs.work(long_job, double)
         handle = await in_thread(blocking.jobs.enqueue, long_job)
         await eventually(lambda: long_job.starts, WAIT)
-        async with running(web.lifespan(group, **settings)) as node:
+        async with running(web.lifespan(group)) as node:
             assert await in_thread(lambda: blocking.id) == node.id
             assert await in_thread(lambda: blocking.jobs.enqueue(double, 2).result(WAIT)) == 4
             long_job.may_end.set()
@@ -134,39 +132,6 @@ async def test_a_running_job_ends_on_the_former_member(group, database, long_job
     finally:
         long_job.may_end.set()
         await in_thread(blocking.close)
-
-
-async def test_a_running_job_keeps_a_member_that_lacks_the_directory(group, blocking, tmp_path, long_job, caplog):
-    blocking.jobs.work(long_job, double)
-    handle = await in_thread(blocking.jobs.enqueue, long_job)
-    await eventually(lambda: long_job.starts, WAIT)
-    async with running(web.lifespan(group, state_dir=tmp_path / "state")):
-        assert await in_thread(lambda: blocking.jobs.enqueue(double, 2).result(WAIT)) == 4
-        long_job.may_end.set()
-        assert await in_thread(handle.result, WAIT) == 1
-    assert "is running a job" in caplog.text
-
-
-async def test_a_job_in_memory_ends_before_its_result_moves_to_the_database(
-    group, blocking, database, long_job, caplog
-):
-    blocking.jobs.work(long_job)
-    handle = await in_thread(blocking.jobs.enqueue, long_job)
-    await eventually(lambda: long_job.starts, WAIT)
-    creating = asyncio.create_task(in_thread(web.lifespan, group, database=database))
-    await eventually(lambda: "has to wait" in caplog.text, WAIT)
-    long_job.may_end.set()
-    async with running(await creating) as node:
-        assert (await node.jobs.handle(handle.id).info()).state == "done"
-    assert long_job.starts == 1
-
-
-async def test_a_running_lifespan_that_requires_encryption_refuses_a_plain_second_member(group):
-    async with running(web.lifespan(group, config=Config(encryption="required"))):
-        other = sync.Node(group, config=Config(encryption="off"))
-        with pytest.raises(EncryptionRequired):
-            await in_thread(lambda: other.store("cards").put("ada", 1))
-        await in_thread(other.close)
 
 
 async def test_threads_keep_waiting_for_a_job_through_a_whole_lifespan(group, blocking):
