@@ -1,5 +1,6 @@
 """Which forked processes run the jobs that a module has declared, and which ones warn."""
 
+import asyncio
 import subprocess
 import sys
 
@@ -84,14 +85,53 @@ print(node.jobs.enqueue(own_pid).result(60) == os.getpid())
     assert (printed, "pool" in log) == (["False", "False", "SIGTERM", "1", "True"], False)
 
 
-def test_a_pool_warns_if_it_runs_jobs():
-    printed, log = run("in_pool(works); node.open(); in_pool(asks)")
-    assert (printed, log.count("runs its jobs"), "sync.connect('shop')" in log) == (["True", "True"], 2, True)
+def test_a_pool_runs_jobs_only_if_its_function_asks_for_them():
+    assert run("in_pool(works); node.open(); in_pool(asks)") == (["False", "True"], "")
 
 
-def test_a_pool_warns_if_it_keeps_replicas(monkeypatch):
+POOL = """
+import multiprocessing, sys
+from clusterkit import GenServer, NodeDown, UsageError, call, job, sync
+
+class Cart(GenServer):
+    @call
+    async def size(self) -> int:
+        return 0
+
+@job
+def report() -> None: ...
+
+node = sync.Node("shop", database="memory")
+node.jobs.work(report)
+carts = node.actors(Cart, idle_timeout=60)
+
+def write(number):
+    try:
+        node.store("squares").put(str(number), number * number + carts["ada"].size())
+        return node.id
+    except NodeDown as error:
+        return "node.open()" in error.__notes__[0]
+    except UsageError:
+        return len(node.members())
+
+if __name__ == "__main__":
+    context = multiprocessing.get_context(sys.argv[1])
+    with context.Pool(1) as pool:
+        print(pool.apply(write, [0]))
+    node.open()
+    with context.Pool(3) as pool:
+        print(*set(pool.map(write, range(12), 1)))
+    print(sum(value for _, value in node.store("squares").items()))
+"""
+
+
+@pytest.mark.parametrize("method", ["fork", "forkserver"])
+def test_a_pool_is_a_client_if_the_data_is_in_memory(tmp_path, monkeypatch, method):
     monkeypatch.delenv("CLUSTERKIT_DATABASE")
-    assert "share of its data" in run("node.open(); in_pool(works)")[1]
+    (tmp_path / "squares.py").write_text(POOL)
+    command = [sys.executable, str(tmp_path / "squares.py"), method]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    assert done.stdout.split() == ["True", "1", "506"], done.stderr
 
 
 def test_other_children_run_the_jobs_and_warn_if_they_only_inherit_them_from_a_worker():
@@ -105,17 +145,33 @@ in_child(works)
     assert (printed, [part.count("forked from a worker") for part in log.split("now", 1)]) == (["True"] * 3, [0, 1])
 
 
-@pytest.mark.parametrize("use", ["works()", ""], ids=["at import", "in the hook"])
-async def test_the_workers_of_gunicorn_run_the_jobs_and_a_master_that_does_warns(tmp_path, use):
-    (tmp_path / "shop.py").write_text(f"""{MODULE}
-def app(_, respond):
+GUNICORN = """
+def app(environ, respond):
     respond("200 OK", [])
-    return [str(works()).encode()]
-{use}
-""")
-    (tmp_path / "conf.py").write_text("def post_worker_init(worker):\n    import shop\n    shop.works()\n")
+    if environ["PATH_INFO"] == "/open":
+        node.open()
+    with sync.connect("shop") as shop:
+        pids = {handle.result(60) for handle in shop.jobs.enqueue_many(own_pid, [()] * 50)}
+    if environ["PATH_INFO"] == "/close":
+        node.close()
+    return [b"master" if os.getppid() in pids else b"worker"]
+
+node.open()
+"""
+
+
+async def test_the_master_of_gunicorn_runs_jobs_only_while_no_worker_does(tmp_path):
+    async def wait_for(path, runner):
+        async with asyncio.timeout(TIMEOUT):
+            while await get(server, path) != runner:
+                await asyncio.sleep(0.1)
+
+    (tmp_path / "shop.py").write_text(MODULE + GUNICORN)
     options = "--preload", "--timeout", "120", "--bind", "127.0.0.1:0", "--chdir", str(tmp_path)
-    async with serve("gunicorn", *options, "-c", str(tmp_path / "conf.py"), "shop:app") as server:
-        assert await get(server, "/") == "True"
+    async with serve("gunicorn", *options, "shop:app") as server:
+        assert await get(server, "/") == "master"
+        await wait_for("/open", "worker")
+        await get(server, "/close")
+        assert await get(server, "/") == "master"
         _, log = await server.stop()
-    assert (log.count("master process runs jobs"), "forked from a worker" in log) == (use == "works()", False), log
+    assert ("Traceback" in log, "forked from a worker" in log) == (False, False), log
