@@ -43,21 +43,13 @@ async def test_a_client_with_an_address_is_checked_too(make_storage, tmp_path):
     assert not (tmp_path / "typo.db").exists()
 
 
-async def test_only_a_missing_file_in_the_variable_is_not_checked(make_storage, tmp_path, monkeypatch, caplog):
+async def test_a_missing_file_in_the_variable_is_another_database(make_storage, tmp_path, monkeypatch):
     await make_storage("sqlite").start()
-    url = f"sqlite:///{tmp_path}/elsewhere.db"
-    (tmp_path / "settings.toml").write_text(f'database = "{url}"')
-    with monkeypatch.context() as patch:
-        patch.setenv("CLUSTERKIT_CONFIG", str(tmp_path / "settings.toml"))
-        with pytest.raises(WrongDatabase):
-            await connect("shop")
-    monkeypatch.setenv("CLUSTERKIT_DATABASE", url)
-    for _ in range(2):
-        async with connect("shop", config=QUICK) as client:
-            assert await client.store("prices").get("pear") is None
-    with pytest.raises(WrongDatabase):
-        await connect("shop", database=url)
-    assert sum("elsewhere.db" in message for message in caplog.messages) == 1
+    monkeypatch.setenv("CLUSTERKIT_DATABASE", f"sqlite:///{tmp_path}/elsewhere.db")
+    with pytest.raises(WrongDatabase, match=r"elsewhere\.db.*does not exist"):
+        await connect("shop")
+    async with connect("shop", database="", config=QUICK) as client:
+        assert await client.store("prices").get("pear") is None
     assert not list(tmp_path.glob("elsewhere*"))
 
 
