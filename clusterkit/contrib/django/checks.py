@@ -1,4 +1,7 @@
-"""System checks: sessions that may be lost, caches without a limit, relative paths, aliases, and ignored settings."""
+"""System checks: sessions that may be lost, caches without a limit, relative paths, aliases, and ignored settings.
+
+All ids begin with W, also those of errors, because projects list them in ``SILENCED_SYSTEM_CHECKS``.
+"""
 
 import logging
 import os
@@ -50,7 +53,7 @@ def check_sessions(**_: Any) -> list[Any]:
 
 
 def check_limits(**_: Any) -> list[Any]:
-    """Warn about caches whose only limit is Django's ``MAX_ENTRIES``."""
+    """Refuse caches whose only limit is Django's ``MAX_ENTRIES``."""
     found = []
     for alias, cache in settings.CACHES.items():
         options = cache.get("OPTIONS") or {}
@@ -61,12 +64,12 @@ def check_limits(**_: Any) -> list[Any]:
                 f"MAX_ENTRIES has no effect on the cache {alias!r}, which can grow until the disk or memory is full."
             )
             hint = "Add 'max_size' in bytes, or 'disposable': True, to its OPTIONS. For sessions, remove MAX_ENTRIES."
-            found.append(checks.Warning(problem, hint, id="clusterkit.W004"))
+            found.append(checks.Error(problem, hint, id="clusterkit.W004"))
     return found
 
 
 def check_paths(**_: Any) -> list[Any]:
-    """Warn about a database or a state directory whose place depends on the working directory."""
+    """Refuse a database or a state directory whose place depends on the working directory."""
     paths: dict[tuple[str, str], str] = {}  # the way to write it, by the setting and its value
     given = [backend.options for backend in configured_backends() if backend.path.startswith("clusterkit.")]
     for options in given:
@@ -76,7 +79,7 @@ def check_paths(**_: Any) -> list[Any]:
         if isinstance(folder, str | os.PathLike) and folder and not Path(folder).is_absolute():
             paths["state_dir", os.fspath(folder)] = f'BASE_DIR / "{folder}"'
     return [
-        checks.Warning(
+        checks.Error(
             f"clusterkit's {name} {value!r} is a relative path. When cron or a script runs manage.py from another folder,"
             " it opens other storage, and the jobs that it enqueues never run.",
             f"Write {better}, or the absolute path at which the data is now.",
@@ -138,9 +141,12 @@ if _aliases():
 checks.register(check_sessions, checks.Tags.caches)
 checks.register(check_limits, checks.Tags.caches)
 if apps.ready:  # the package is not in INSTALLED_APPS, so Django has chosen its checks before it imported this one
-    for _warning in (*check_sessions(), *check_limits(), *check_paths(), *check_setting()):
-        if not _warning.is_silenced():
-            logger.warning("%s", _warning)
+    for _message in (*check_sessions(), *check_limits(), *check_paths(), *check_setting()):
+        if _message.is_silenced():
+            continue
+        if _message.is_serious():
+            raise ConfigError(str(_message).removeprefix("?: "))
+        logger.warning("%s", _message)
 else:
     checks.register(check_paths)
     checks.register(check_setting)

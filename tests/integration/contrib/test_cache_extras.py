@@ -191,3 +191,18 @@ async def test_delete_many_counts_the_keys_that_existed(make_cache):
     cache.set_many({"a": None, "b": bytes(1_100_000), "c": 3})
     assert [cache.delete_many(iter(["a", "a", "b", "missing"])), cache.delete_many([])] == [2, 0]
     assert await cache.adelete_many(["b", "c"]) == 1
+
+
+@pytest.mark.parametrize("is_silenced", [False, True])
+def test_a_relative_path_is_refused_although_the_package_is_no_installed_application(is_silenced):
+    program = f"""
+import django
+from django.conf import settings
+cache = dict(BACKEND="clusterkit.contrib.django.Cache", LOCATION="shop", OPTIONS=dict(database="sqlite:///shop.db"))
+settings.configure(CACHES=dict(default=cache), SILENCED_SYSTEM_CHECKS=["clusterkit.W002"] * {is_silenced})
+django.setup()
+from django.core.cache import caches
+caches["default"]
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert (done.returncode == 0, "ConfigError: (clusterkit.W002)" in done.stderr) == (is_silenced, not is_silenced)

@@ -124,13 +124,13 @@ async def test_the_setting_serves_a_producer_in_another_folder_and_the_worker(ru
 
 
 @pytest.mark.slow
-async def test_the_checks_name_relative_paths_and_unknown_keys(run):
+async def test_the_checks_refuse_relative_paths_and_name_unknown_keys(run):
     assert "no issues" in await run(*MANAGE, "check")
     cache = {"BACKEND": "clusterkit.contrib.django.Cache", "LOCATION": "pages", "OPTIONS": {"state_dir": "state"}}
     write(
         {"settings.py": f"CLUSTERKIT |= dict(database='sqlite:///var/a.db', seed=[])\nCACHES = dict(default={cache})"}
     )
-    output = await run(*MANAGE, "check")
+    output = await run(*MANAGE, "check", code=1)
     assert (output.count("clusterkit.W002"), output.count("clusterkit.W003")) == (2, 1)
     assert all(text in output for text in ('f"sqlite:///{BASE_DIR}/var/a.db"', 'BASE_DIR / "state"', "['seed']"))
 

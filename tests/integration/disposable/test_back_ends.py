@@ -192,10 +192,10 @@ sessions = {"SESSION_ENGINE": "django.contrib.sessions.backends.cache"}
 for options, more in [({}, {}), ({"max_size": 1000}, {}), ({"disposable": True}, {}), ({"disposable": True}, sessions)]:
     options |= {"MAX_ENTRIES": 300, "database": "sqlite:////srv/shop.db"}
     with override_settings(CACHES={"default": cache | {"OPTIONS": options}}, **more):
-        print([message.id for message in run_checks()])
+        print([message.id + "!" * message.is_serious() for message in run_checks()])
 """
 
 
-def test_django_warns_of_max_entries_and_of_disposable_sessions():
+def test_django_refuses_max_entries_and_warns_of_disposable_sessions():
     printed = subprocess.run([sys.executable, "-c", CHECKS], capture_output=True, text=True, check=True).stdout
-    assert printed.split() == ["['clusterkit.W004']", "[]", "[]", "['clusterkit.W001']"]
+    assert printed.split() == ["['clusterkit.W004!']", "[]", "[]", "['clusterkit.W001']"]
