@@ -16,6 +16,7 @@ from clusterkit.disk.local_dir import local_dir
 from clusterkit.errors import ConfigError
 from clusterkit.gossip.discovery import Seeds
 from clusterkit.settings.node import resolve_settings
+from clusterkit.store.named_storage import MEMORY
 from clusterkit.sync.django_settings import options_of
 from clusterkit.transport.tls import TLS
 
@@ -119,7 +120,8 @@ def differences(group: str, opened: dict[str, Any], wanted: dict[str, Any]) -> l
     if not keys:
         return []
     old, new = (resolve_settings(group, **settings) for settings in (opened, wanted))
-    return [key for key in keys if key == "tls" or getattr(old, key) != getattr(new, key)]
+    unlike = {"tls": True, "database": (old.storage == MEMORY) != (new.storage == MEMORY)}
+    return [key for key in keys if unlike.get(key) or getattr(old, key) != getattr(new, key)]
 
 
 def with_django_settings(group: str, settings: dict[str, Any]) -> dict[str, Any]:

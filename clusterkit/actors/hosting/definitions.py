@@ -29,8 +29,8 @@ def note_definition(node: Host, definition: Any) -> None:
     for other, theirs in () if name in own else list(_running.items()):
         if theirs.get(name, definition) is not definition and not other.closed and other.id in node.ring.alive:
             raise ConfigError(
-                f"{name} was defined again, but the node {other.id.name} in this process is still open, and would run its"
-                " share with the earlier code: give that node the new definition first, or close it. If no variable"
+                f"{name} was defined again, but the node {other.id.name} in this process is still open, and would run"
+                " its share with the earlier code: give that node the new definition first, or close it. If no variable"
                 " refers to it any more, restart the notebook"
             )
     own[name] = definition

@@ -69,13 +69,9 @@ def test_blocking_code_is_refused_too():
             node.once("mail", print)
 
 
-def test_blocking_code_that_ran_before_a_lifespan_gets_its_memory():
-    with sync.Node("shop") as node:
-        node.store("carts").put("ada", 1)
-        lifespan = web.lifespan("shop", database="memory")
-        assert node.once("mail", print)
-        assert node.store("carts").get("ada") == 1
-    del lifespan  # its settings have applied until here
+def test_a_lifespan_cannot_name_memory_after_blocking_code_has_opened_the_node():
+    with sync.Node("shop"), pytest.raises(ConfigError, match="without the database="):
+        web.lifespan("shop", database="memory")
 
 
 @pytest.mark.parametrize("way", ["argument", "variable", "state_dir"])

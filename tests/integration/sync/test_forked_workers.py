@@ -1,4 +1,4 @@
-"""Which forked processes run the jobs that a module has declared, and which ones warn."""
+"""Which forked processes run the jobs that a module has declared, and which ones hold data."""
 
 import asyncio
 import subprocess
@@ -132,6 +132,16 @@ def test_a_pool_is_a_client_if_the_data_is_in_memory(tmp_path, monkeypatch, meth
     command = [sys.executable, str(tmp_path / "squares.py"), method]
     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
     assert done.stdout.split() == ["True", "1", "506"], done.stderr
+
+
+def test_the_processes_of_djangos_parallel_tests_are_members_that_run_jobs(tmp_path, monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_DATABASE", "memory")
+    cases = [f"class {name}(SimpleTestCase):\n    def test_it(self): assert works()\n" for name in "AB"]
+    (tmp_path / "test_shop.py").write_text("\n".join([MODULE, "from django.test import SimpleTestCase", *cases]))
+    (tmp_path / "settings.py").write_text("")
+    command = [sys.executable, "-m", "django", "test", "--settings", "settings", "--parallel", "2"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    assert (done.returncode, "Ran 2 tests" in done.stderr) == (0, True), done.stderr
 
 
 def test_other_children_run_the_jobs_and_warn_if_they_only_inherit_them_from_a_worker():
