@@ -98,5 +98,38 @@ def test_the_logging_configuration_keeps_crashes_visible(tmp_path, is_disabled):
     assert ("ZeroDivisionError" in log) is not is_disabled
 
 
+CELLS = """
+import asyncio
+from clusterkit import ConfigError, GenServer, Node, job
+
+def define():
+    exec("class Cart(GenServer): ...\\n@job\\ndef greet(): ...", globals())
+
+def give(node):
+    for use in (lambda: node.actors(Cart), lambda: node.jobs.work(greet)):
+        try:
+            use()
+            print("runs")
+        except ConfigError:
+            print("refused")
+
+async def main():
+    async with Node("shop", database="memory") as old, Node("shop", database="memory") as second:
+        define()
+        give(old), give(second)
+        define()
+        give(second)
+        async with Node("shop", database="memory") as new:
+            give(new)
+            give(old), give(new)
+
+asyncio.run(main())
+"""
+
+
+def test_a_new_node_is_refused_while_an_old_one_runs_an_earlier_definition(tmp_path):
+    assert run(tmp_path, CELLS).stdout.split() == ["runs"] * 6 + ["refused"] * 2 + ["runs"] * 4
+
+
 def test_a_cell_that_runs_again_leaves_one_member(tmp_path):
     assert run(tmp_path, NOTEBOOK, block("develop.md", "globals()")).stdout == "1\n"
