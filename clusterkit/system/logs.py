@@ -4,6 +4,9 @@ Keys, names and exception messages reach almost every log call, so the loggers c
 cleaning its arguments. A message becomes one line. A traceback keeps its frames, but the text of each exception also
 becomes one line. To log several lines on purpose, pass ``extra=MULTILINE``; the continuation lines are then indented.
 
+``dictConfig`` and ``fileConfig`` disable every existing logger that they do not name, which would hide crashes and
+losses depending on the order of imports. Our loggers ignore that flag. Levels, handlers and filters apply as usual.
+
 Error trackers group records by ``record.msg``, so it stays constant, and only its arguments are replaced.
 """
 
@@ -19,21 +22,9 @@ from clusterkit.core.warning_limit import WarningLimit
 
 LOGGERS = (
     "",
-    *("actors", "cache", "callbacks", "cli", "client", "contrib", "jobs", "kernel", "locks", "metrics", "node"),
-    *(
-        "portal",
-        "ring",
-        "scheduler",
-        "services",
-        "shards",
-        "store",
-        "sync",
-        "telemetry",
-        "topics",
-        "transport",
-        "watchdog",
-        "web",
-    ),
+    *("actors", "cache", "callbacks", "cli", "client", "contrib", "http", "jobs", "kernel", "locks", "metrics"),
+    *("node", "portal", "portal.keys", "portal.limits", "ring", "scheduler", "services", "shards", "store", "sync"),
+    *("telemetry", "topics", "transport", "watchdog", "web"),
 )
 """The loggers below ``clusterkit``. Each needs the filter itself: `logging` does not apply a parent's filters."""
 
@@ -63,9 +54,11 @@ def with_time(line: str) -> str:
 
 
 def protect_loggers() -> None:
-    """Install `clean_record` on all clusterkit loggers."""
-    for name in LOGGERS:
-        logging.getLogger(f"clusterkit.{name}".rstrip(".")).addFilter(clean_record)
+    """Install `clean_record` on all clusterkit loggers, and keep them from being disabled."""
+    for logger in (logging.getLogger(f"clusterkit.{name}".rstrip(".")) for name in LOGGERS):
+        logger.addFilter(clean_record)
+        # A subclass of its own class, which the program may have chosen with `logging.setLoggerClass`.
+        logger.__class__ = type("Logger", (type(logger),), {"disabled": property(lambda _: False, lambda *_: None)})
 
 
 def clean_record(record: logging.LogRecord) -> bool:

@@ -91,11 +91,22 @@ async def test_a_factory_puts_a_fake_in_the_place_of_an_actor_by_key():
             await ref.call(Checkout.pay)
 
 
-@pytest.mark.parametrize("is_disabled", [False, True])
-def test_the_logging_configuration_keeps_crashes_visible(tmp_path, is_disabled):
-    configuration = block("develop.md", "dictConfig(").replace("False", str(is_disabled))
+@pytest.mark.parametrize(
+    ("settings", "is_shown"),
+    [
+        ({}, True),
+        ({"root": {"handlers": ["console"]}}, True),
+        ({"root": {"handlers": ["null"]}}, False),
+        ({"loggers": {"clusterkit": {"level": "CRITICAL"}}}, False),
+    ],
+)
+def test_only_a_level_or_a_handler_hides_a_crash(tmp_path, settings, is_shown):
+    handlers = {"console": {"class": "logging.StreamHandler"}, "null": {"class": "logging.NullHandler"}}
+    configuration = (
+        f"import logging.config\nlogging.config.dictConfig({settings | {'version': 1, 'handlers': handlers}})"
+    )
     log = run(tmp_path, f"{CRASH}\n{configuration}\nasyncio.run(main())").stderr
-    assert ("ZeroDivisionError" in log) is not is_disabled
+    assert ("ZeroDivisionError" in log) is is_shown
 
 
 CELLS = """

@@ -43,7 +43,6 @@ ELSEWHERE = {
     "# shop/": "integration/contrib/test_django_workers.py",
     "os.environ.pop(name, None)": "integration/docs/test_desk_pages.py",
     'if "node" in globals()': "integration/docs/test_desk_pages.py",
-    "logging.config.dictConfig(": "integration/docs/test_desk_pages.py",
     "node.start_processes(": "integration/docs/test_pages.py",  # as files, which the children import
     "result = charge.delay(": "integration/docs/test_pages.py",  # as a file, since it needs to be the only node
 }
