@@ -1,4 +1,4 @@
-"""Bulk traffic on a narrow link starves nothing, changes no order, and is reported if it backs the link up."""
+"""Bulk traffic on a narrow link starves nothing and changes no order."""
 
 import asyncio
 from typing import ClassVar
@@ -9,7 +9,7 @@ from clusterkit import Config, GenServer, call, cast
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 from clusterkit.wire.channel import Health
-from tests.support.bulk import Files, bulk, casts, downloads, narrow, serve_files, stream, uploads
+from tests.support.bulk import Files, bulk, downloads, narrow, serve_files, stream, uploads
 
 pytestmark = pytest.mark.simulation
 
@@ -85,33 +85,67 @@ async def test_a_write_does_not_pass_a_message_that_it_may_announce(kind, outbox
             await queue
 
 
-def backlog_warnings(caplog):
-    return [record for record in caplog.records if "backed up" in record.msg]
+async def flood(node, peer, parts, size=50_000):
+    for _ in range(parts):
+        await node.ref(Notes, "notes", on=peer).cast(Notes.add, bytes(size))
 
 
-async def test_a_flood_of_casts_is_reported_once_a_minute(caplog):
+def serve_notes(node):
+    return node.start(Notes(), name="notes")
+
+
+@pytest.mark.parametrize(("parts", "size"), [(300, 50_000), (800, 50_000), (30_000, 400)])
+async def test_a_flood_of_casts_costs_no_lock(parts, size, tmp_path, monkeypatch):
+    sim = SimCluster(3, app=serve_notes, conditions=narrow(8), state_dir=tmp_path)
+    monkeypatch.setattr(sim, "_config", Config(voters=("a", "b", "c")))  # instead of the simulation's locks in memory
+    monkeypatch.setattr(sim._locks, "attach", lambda *_: None)
+    async with sim:
+        async with sim["a"].lock("export", timeout=20):
+            await asyncio.gather(*(flood(sim["a"], peer, parts, size) for peer in "bc"))
+            for peer in "bc":
+                await sim["a"].ref(Notes, "notes", on=peer).with_(timeout=60).call(Notes.touch)
+        assert len(Notes.seen) == 2 * parts
+
+
+async def test_a_lasting_flood_lets_writes_through_and_leaves_the_whole_outbox_behind():
     async with pair() as sim:
-        await sim["b"].start(Notes(), name="notes")
-        for seconds, expected in ((2, 0), (55, 1), (10, 2)):
-            end = now() + seconds
-            while now() < end:
-                await sim["a"].ref(Notes, "notes", on="b").cast(Notes.add, bytes(200_000))
-            assert len(backlog_warnings(caplog)) == expected
-    warning = backlog_warnings(caplog)[0]
-    assert (warning.levelname, warning.args[0]) == ("WARNING", "b")
-    assert 15 << 20 < warning.args[1] <= 16 << 20
-    assert 'Mailbox(overflow="block")' in warning.getMessage()
+        await serve_notes(sim["b"])
+        for number in range(8):  # the first write to a partition takes many round trips
+            await sim["a"].store("flags").put(str(number), 0)
+        flooding = asyncio.create_task(flood(sim["a"], "b", 1_500))
+        await asyncio.sleep(15)
+        for writer in "ab":
+            await asyncio.gather(*(sim[writer].store("flags").put(str(number), 1) for number in range(8)))
+        assert not flooding.done()
+        await flooding
+        await asyncio.sleep(3)
+        assert len(Notes.seen) == 1_500
+
+        other_task = asyncio.create_task(asyncio.sleep(0))
+        for name in range(250):  # an actor's first window is small, so each cast goes to another
+            await sim["a"].ref(Notes, f"absent-{name}", on="b").cast(Notes.add, bytes(50_000))
+        assert not other_task.done()
 
 
-async def large_calls(files):
-    await files.call(Files.write, bytes(5_000_000))
-
-
-@pytest.mark.parametrize("step", [casts, stream, downloads, large_calls])
-async def test_a_paced_transfer_is_not_reported(caplog, step):
-    async with pair() as sim, bulk(sim["a"], "b", [step]):
+async def test_pacing_fails_no_cast_that_finds_room_in_time():
+    async with pair() as sim:
+        await serve_notes(sim["b"])
+        await flood(sim["a"], "b", 120)
+        await asyncio.sleep(5)
+        await asyncio.gather(*(flood(sim["a"], "b", 1) for _ in range(550)))  # 4.3 s more than the outbox holds
         await asyncio.sleep(10)
-    assert not backlog_warnings(caplog)
+        assert len(Notes.seen) == 670
+
+
+async def test_casts_during_an_outage_in_a_flood_get_the_whole_outbox():
+    async with pair() as sim:
+        await serve_notes(sim["b"])
+        await flood(sim["a"], "b", 1_200)
+        sim.partition("a", "b")
+        await flood(sim["a"], "b", 200)
+        sim.heal()
+        await asyncio.sleep(60)
+        assert len(Notes.seen) == 1_400
 
 
 async def test_an_idle_connection_that_a_firewall_forgot_is_replaced_before_it_is_needed():
