@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from clusterkit import Config, GenServer, LinkFull, Mailbox, MailboxFull, NodeDown, call, cast
+from clusterkit import CallTimeout, Config, GenServer, LinkFull, Mailbox, MailboxFull, NodeDown, call, cast
 from clusterkit.testing import SimCluster
 from clusterkit.transport.senders import Senders
 
@@ -38,6 +38,21 @@ class WithTasks(Writer):
 async def start(sim, actor, sender="b"):
     await sim.run("a", sim["a"].start(actor, name="writer"))
     return sim[sender].ref(Writer, "writer", on="a")
+
+
+@pytest.mark.parametrize("sender", "ab")
+async def test_calls_that_have_timed_out_are_not_counted_as_waiting(sender):
+    async with SimCluster(2) as sim:
+        await start(sim, WithTasks(delay=60))
+        ref = sim[sender].ref(WithTasks, "writer", on="a")
+        for row in range(3):
+            await ref.cast(Writer.write, row)
+        patient = asyncio.create_task(ref.with_(timeout=600).call(WithTasks.count))
+        errors = await asyncio.gather(*(ref.call(WithTasks.count) for _ in range(20)), return_exceptions=True)
+        assert set(map(type, errors)) == {CallTimeout}
+        await asyncio.sleep(1)
+        assert [info.depth for info in sim["a"].inspect() if info.name == "writer"] == [3]
+        assert await patient == 3
 
 
 @pytest.mark.parametrize("delay", [0.002, 0.05])
