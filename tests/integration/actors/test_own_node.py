@@ -190,10 +190,23 @@ def test_the_former_setting_is_refused_with_the_upgrade_step(tmp_path):
 
 
 @pytest.mark.parametrize(("way", "handler"), [("abcast", Shard.add), ("multicall", Shard.keep)])
-@pytest.mark.parametrize(
-    ("value", "error"), [({1}, UnsupportedPayload), (bytes(1 << 16), MessageTooLarge)], ids=["set", "large"]
-)
-async def test_a_value_that_cannot_be_sent_to_many_is_logged_once(way, handler, value, error, caplog):
+async def test_an_unsupported_argument_to_many_is_raised(way, handler, caplog):
+    async with shards() as cluster:
+        with pytest.raises(UnsupportedPayload, match=r"args\[0\]"):
+            await getattr(cluster["a"], way)(["gone", "a", "b"], "shard", handler, {1})
+    assert not caplog.messages
+
+
+async def test_a_result_that_cannot_be_sent_to_a_multicall_is_returned():
+    async with shards() as cluster:
+        await cluster["b"].ref(Shard, "shard").call(Shard.keep, object())
+        [error] = (await cluster["a"].multicall(["b"], "shard", Shard.read)).failed.values()
+    assert type(error) is UnsupportedPayload
+
+
+@pytest.mark.parametrize(("way", "handler"), [("abcast", Shard.add), ("multicall", Shard.keep)])
+async def test_a_value_that_is_too_large_for_many_is_logged_once(way, handler, caplog):
+    value, error = bytes(1 << 16), MessageTooLarge
     async with shards(message_limit=1 << 16) as cluster:
         send = getattr(cluster["a"], way)
         assert len((await send(["b", "gone"], "shard", handler, 1)).failed) == 1
