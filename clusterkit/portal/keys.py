@@ -11,18 +11,19 @@ for a store in this process::
 """
 
 from collections import deque
-from typing import Protocol, Self, TypeAlias
+from typing import Any, Protocol, Self, TypeAlias
 
 from clusterkit.core.checks import Duration
-from clusterkit.errors import Conflict, UsageError
+from clusterkit.errors import Conflict, ValueUnreadable
 from clusterkit.portal.catch_up import CatchUp, KeyEvent
-from clusterkit.portal.items import PortalItem, check_value, conflict_of, item_of
-from clusterkit.store.changes import StoreEvent
+from clusterkit.portal.items import PortalItem, check_value, conflict_of, item_of, text_of
+from clusterkit.store.changes import KeyPut, StoreEvent
 from clusterkit.store.client.watch import RingWatch
 from clusterkit.store.local import LocalStore, LocalWatch
 from clusterkit.store.store import Store
+from clusterkit.store.table import version_of
 from clusterkit.transport.capacity import throttled_logger
-from clusterkit.values.payload import PayloadError
+from clusterkit.values.payload import PayloadError, decode_plain
 
 logger = throttled_logger("clusterkit.portal.keys")
 
@@ -96,7 +97,7 @@ class StoreKeys:
 
     def watch(self, prefix: str = "") -> "StoreChanges":
         """Watch the keys that begin with ``prefix``; see `PortalKeys.watch`."""
-        return StoreChanges(self._store.watch(prefix))
+        return StoreChanges(watch_all(self._store, prefix))
 
 
 class StoreChanges:
@@ -121,16 +122,32 @@ class StoreChanges:
         while not self._ready:
             if (event := await next_event(self._watch)) is None:
                 raise StopAsyncIteration
-            self._ready += self._catch_up.take(event)
+            self._ready += self._catch_up.take(
+                KeyPut(event.key, text_of(event.value), event.version) if isinstance(event, KeyPut) else event
+            )
         return self._ready.popleft()
 
 
+def watch_all(store: AnyStore, prefix: str) -> LocalWatch | RingWatch:
+    """Return a store's watch in which an object whose class is unknown here arrives as a dict of its fields."""
+    watch: Any = store.watch(prefix)
+
+    def event_of(change: Any, usual: Any = watch._event_of) -> Any:  # noqa: SLF001 - not for programs
+        try:
+            return usual(change)
+        except ValueUnreadable as error:
+            if isinstance(store, LocalStore):
+                return KeyPut(error.key, decode_plain(change.after.packed), version_of(change.after))
+            return KeyPut(error.key, decode_plain(change.packed), change.version)
+
+    watch._event_of = event_of  # noqa: SLF001
+    return watch  # type: ignore[no-any-return]
+
+
 async def next_event(watch: LocalWatch | RingWatch) -> StoreEvent | None:
-    """Return the next event of a store's watch, or None at its end. Skips values that cannot be decoded here."""
+    """Return the next event from `watch_all`, or None at its end. Skips bytes that are no value at all."""
     while True:
         try:
             return await anext(watch, None)
-        except UsageError as error:
-            if not isinstance(error.__cause__, PayloadError):
-                raise
-            logger.warning("a watch skips a value: %s", error)
+        except PayloadError as error:
+            logger.warning("a watch skips damaged bytes: %s", error.__context__ or error)

@@ -6,15 +6,18 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
+import msgpack
 import pytest
 
 from clusterkit import LocalStore
-from clusterkit.errors import ConfigError, ListenError, UsageError
-from clusterkit.portal import Portal
+from clusterkit.errors import ConfigError, ListenError, UsageError, ValueUnreadable
+from clusterkit.portal import Portal, PortalClient
 from clusterkit.portal.frames import HEADER, Frames, frame
 from clusterkit.portal.keys import StoreKeys
 from clusterkit.portal.messages import PortalMessage, pack, proto, unpack
 from clusterkit.runtime import in_thread
+from clusterkit.store.changes import KeyPut, Synced
+from clusterkit.values.segments import MESSAGE_EXT
 from tests.certificates import Authority
 from tests.conftest import NodeFactory, eventually
 
@@ -140,6 +143,29 @@ async def test_values_of_other_programs_are_json(client: Client, store: LocalSto
     answer = await client.ask(proto.GetRequest(key="cart"))
     assert isinstance(answer, proto.ErrorResponse)
     assert answer.reason == "too large"
+
+
+@pytest.mark.parametrize("kind", ["local", "ring"])
+async def test_a_watch_sends_the_fields_of_an_object_whose_class_is_unknown(
+    store: LocalStore, start_node, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    served = store if kind == "local" else (await start_node("a")).store("portal")
+    packed = msgpack.packb(msgpack.ExtType(MESSAGE_EXT, msgpack.packb(["elsewhere.Cart", {"pears": 2}])))
+    async with Portal(served, "127.0.0.1:0") as portal, PortalClient(portal.address) as client:
+        assert await client.get("cart") is None
+        async with (
+            asyncio.timeout(HUNG),
+            client.watch() as changes,
+            StoreKeys(served).watch() as here,
+            served.watch() as own,
+        ):
+            assert [await anext(watch) for watch in (changes, here, own)] == [Synced()] * 3
+            with monkeypatch.context() as patch:
+                patch.setattr("clusterkit.store.limits.encode_stored", lambda *_: packed)
+                version = await served.put("cart", [None])
+            assert await anext(changes) == await anext(here) == KeyPut("cart", '{"pears": 2}', version)
+            with pytest.raises(ValueUnreadable):
+                await anext(own)
 
 
 async def test_a_watch_skips_a_value_that_cannot_be_decoded(
