@@ -31,9 +31,11 @@ class SavedWorker(TypedDict):
 
 
 class SavedState(TypedDict, total=False):
-    """The content of the agent's file, ``workers.json``. A stored file may have no ``keepers``."""
+    """The content of the agent's file, ``workers.json``. A stored file may have no ``keepers`` and no ``init``."""
 
     boot: str
+    init: str | None
+    """The start time of process 1. It identifies the boot on macOS, where ``boot`` moves when the clock is set."""
     agent: str
     guard: Sequence[Any] | None
     """The pid and start time of the guard."""
@@ -69,7 +71,9 @@ def read_state(file: str) -> SavedState:
     """Read the file of an agent. Return an empty state if it is missing, damaged, or from before the last reboot."""
     with suppress(OSError, ValueError), open(file, encoding="utf-8") as opened:  # noqa: PTH123 - pathlib takes half of the start
         state: SavedState = json.load(opened)
-        if isinstance(state, dict) and state.get("boot") == boot():
+        if isinstance(state, dict) and (
+            state.get("boot") == boot() or (sys.platform != "linux" and state.get("init", "") == started_at(1))
+        ):
             return state
     return {}
 
@@ -112,7 +116,9 @@ def _look_up(pid: int) -> tuple[str | None, bool]:
 
     try:
         process = psutil.Process(pid)
-        return str(process.create_time()), process.status() == psutil.STATUS_ZOMBIE
+        # On macOS, `create_time` shifts the kernel's fixed value by each step of the clock since psutil was imported.
+        # psutil compares processes by the unshifted value, and has no public name for it.
+        return str(vars(process)["_ident"][1] or process.create_time()), process.status() == psutil.STATUS_ZOMBIE
     except psutil.Error:
         return None, True
 

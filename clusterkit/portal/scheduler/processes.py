@@ -7,7 +7,7 @@ Everything that must survive the agent is in its folder:
 ``workers.json``  the pid and start time of each process, for the next agent and for `guard`
 ``lease``         when the lease expires, for each `keeper`
 ``exits/``        ``ID.code`` has the exit code of a worker, until the agent no longer needs it
-``logs/``         the output of each worker; see `rotate_logs`
+``logs/``         the output of each worker, which its `keeper` writes
 ================  ===================================================================================
 
 Rules:
@@ -49,7 +49,6 @@ LOG_SIZE = 10 << 20  # bytes of a log, and the same again for its older part
 MAX_LOGS = 200  # log files that are kept for workers that are no longer running
 _PAUSE = 2.0  # seconds between two measurements
 logger = logging.getLogger("clusterkit.scheduler")
-_CHUNK = 1 << 20  # bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,6 +157,7 @@ class WorkerProcesses:
         keepers = {name: worker.keeper for name, worker in self.running.items() if worker.keeper}
         state: SavedState = {
             "boot": guard.boot(),
+            "init": started_at(1),
             "agent": self.agent,
             "guard": own or self._former_guard,
             "workers": workers,
@@ -273,6 +273,7 @@ class WorkerProcesses:
             "stop_timeout": float(task.stop_timeout),
             "lease": self._lease,
             "exit_file": str(self._exit_file(name).absolute()),
+            "log": (str(self._log_file(name).absolute()), LOG_SIZE),
             "packages": str(Path(psutil.__file__).parent.parent),
         }
 
@@ -411,11 +412,7 @@ def _measure_machine() -> dict[str, Any]:
 
 
 def rotate_logs(folder: Path, running: Collection[str]) -> None:
-    """Rotate logs larger than `LOG_SIZE`. Keep only the `MAX_LOGS` newest files of workers that are not running.
-
-    A worker writes directly to its file, so that its output does not depend on a running agent. A log is therefore
-    rotated by copying its end and truncating it.
-    """
+    """Keep only the `MAX_LOGS` newest files of workers that are not running, and cut logs that no keeper rotates."""
     try:
         paths = list(folder.iterdir())
     except OSError:
@@ -424,21 +421,13 @@ def rotate_logs(folder: Path, running: Collection[str]) -> None:
     for path in paths:
         with suppress(OSError):
             found = path.stat()
-            if path.name.endswith(".log") and found.st_size > LOG_SIZE:
-                _rotate(path, LOG_SIZE)
+            if path.name.endswith(".log") and found.st_size > LOG_SIZE:  # previous_release: direct logs
+                with path.open("r+b") as log:
+                    tail = os.pread(log.fileno(), LOG_SIZE, found.st_size - LOG_SIZE)
+                    log.truncate(0)  # first, because the disk may have no room for the copy
+                path.with_name(f"{path.name}.1").write_bytes(tail)
             if path.name.removesuffix(".1").removesuffix(".log") not in running:
                 others.append((found.st_mtime, path))
     for _, path in sorted(others)[:-MAX_LOGS]:
         with suppress(OSError):
             path.unlink()
-
-
-def _rotate(path: Path, size: int) -> None:
-    """Copy the last ``size`` bytes of a log to ``ID.log.1``, and empty it even if the disk has no room for the copy."""
-    try:
-        with path.open("rb") as log, path.with_name(f"{path.name}.1").open("wb") as copy:
-            log.seek(-size, os.SEEK_END)
-            while size and (part := log.read(min(size, _CHUNK))):  # the worker may write faster than we copy
-                size -= copy.write(part)
-    finally:
-        os.truncate(path, 0)

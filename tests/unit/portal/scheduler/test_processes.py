@@ -9,10 +9,13 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
+import psutil
 import pytest
 
 from clusterkit.errors import StateError
+from clusterkit.portal.scheduler import guard
 from clusterkit.portal.scheduler import processes as module
 from clusterkit.portal.scheduler.guard import boot, is_running, read_state, signal_group, started_at
 from clusterkit.portal.scheduler.processes import WorkerProcesses
@@ -172,6 +175,28 @@ def test_no_worker_starts_when_the_state_file_cannot_be_written(
     assert start(processes, a=Task(("sleep", "600"))) == {}
 
 
+def read_log(path: Path) -> str:
+    """Return both parts of a log, or nothing in the middle of a rotation."""
+    with suppress(FileNotFoundError):
+        return path.with_name(f"{path.name}.1").read_text() + path.read_text()
+    return ""
+
+
+def test_a_rotation_loses_no_output(opened: Callable[[], WorkerProcesses], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "_PAUSE", 0.0)
+    monkeypatch.setattr(module, "LOG_SIZE", 1_000_000)
+    processes = opened()
+    start(processes, a=Task(("sh", "-c", "seq 250000; echo end > /dev/stderr")))
+    until(lambda: processes.measure() and processes.take_ended() == {"a": 0})
+    assert read_log(processes.folder / "logs" / "a.log").split() == [*map(str, range(1, 250_001)), "end"]
+
+
+def test_a_log_that_cannot_be_written_blocks_no_worker(opened: Callable[[], WorkerProcesses]) -> None:
+    processes = opened()
+    start(processes, a=Task(("sh", "-c", "rm -r logs; seq 250000"), str(processes.folder)))
+    until(lambda: processes.take_ended() == {"a": 0})
+
+
 def test_workers_are_measured_and_their_logs_stay_short(
     opened: Callable[[], WorkerProcesses], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -184,26 +209,25 @@ def test_workers_are_measured_and_their_logs_stay_short(
         (logs / f"old-{number}.log").write_text("x")
         os.utime(logs / f"old-{number}.log", (number, number))
     start(processes, a=Task(("sh", "-c", "seq 1000; sleep 600 & wait")))  # during an exec it would have no memory
-    until(lambda: (logs / "a.log").stat().st_size > 3_000)
+    until(lambda: read_log(logs / "a.log").endswith("\n1000\n"))
     loads, machine = processes.measure()
     assert loads["a"]["memory"] > 0
     assert machine["memory_total"] > machine["memory"] > 0
-    assert (logs / "a.log").read_text() == ""
-    assert (logs / "a.log.1").read_text().endswith("999\n1000\n")
-    assert len((logs / "a.log.1").read_text()) == 100
+    assert max((logs / name).stat().st_size for name in ("a.log", "a.log.1")) <= 100
     assert sorted(path.name for path in logs.iterdir()) == ["a.log", "a.log.1", "old-2.log"]
     assert processes.measure()[0]["a"]["cpu"] >= 0
 
 
-def test_every_log_is_rotated(opened: Callable[[], WorkerProcesses], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_log_that_a_worker_writes_directly_is_rotated(
+    opened: Callable[[], WorkerProcesses], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(module, "_PAUSE", 0.0)
     monkeypatch.setattr(module, "LOG_SIZE", 100)
     processes = opened()
-    logs, talker = processes.folder / "logs", Task(("sh", "-c", "seq 1000; exec sleep 600"))
-    start(processes, **{"user.login": talker, "a.log.1": talker, "no-room": talker, "ended": Task(("seq", "1000"))})
+    logs = processes.folder / "logs"
+    for name in ("user.login", "a.log.1", "no-room", "ended"):
+        (logs / f"{name}.log").write_bytes(bytes(1_000))
     (logs / "no-room.log.1").mkdir()  # stands for a full disk
-    until(lambda: processes.take_ended() == {"ended": 0})
-    until(lambda: all(path.stat().st_size == 3_893 for path in logs.glob("*.log")))
     processes.measure()
     assert [path.stat().st_size for path in logs.glob("*.log")] == [0] * 4
     assert [(logs / f"{name}.log.1").stat().st_size for name in ("user.login", "a.log.1", "ended")] == [100] * 3
@@ -350,7 +374,29 @@ STATE_FILES = {
     "with keepers": '{"boot": "BOOT", "agent": "5f0c1a2b3c4d5e6f", "guard": [PID, "1"], '
     + WORKER
     + ', "keepers": {"nap-1": [PID, "STARTED"]}}',
+    "with init": '{"boot": "BOOT", "init": "7", "agent": "5f0c1a2b3c4d5e6f", "guard": [PID, "1"], ' + WORKER + "}",
 }
+
+
+def test_workers_are_recognized_after_a_step_of_the_clock_on_macos(
+    opened: Callable[[], WorkerProcesses], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The step moves the boot time, and psutil moves each `create_time` with it."""
+    step, create_time = 0, psutil.Process.create_time
+    monkeypatch.setattr(guard, "sys", SimpleNamespace(platform="darwin"))
+    monkeypatch.setattr(guard, "boot", lambda: str(1_798_000_000 + step))
+    monkeypatch.setattr(psutil.Process, "create_time", lambda process: create_time(process) + step)
+    processes = opened()
+    start(processes, a=Task(("sleep", "600")))
+    file, worker = processes.folder / "workers.json", processes.running["a"]
+
+    step = 5
+    assert is_running(worker.pid, worker.started)
+    guard.kill_all(str(file))
+    until(lambda: processes.take_ended() == {"a": -signal.SIGKILL})
+
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"boot": "1", "init": "of another boot"}))
+    assert read_state(str(file)) == {}
 
 
 @pytest.mark.parametrize("version", STATE_FILES)
