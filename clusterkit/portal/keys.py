@@ -122,9 +122,9 @@ class StoreChanges:
         while not self._ready:
             if (event := await next_event(self._watch)) is None:
                 raise StopAsyncIteration
-            self._ready += self._catch_up.take(
-                KeyPut(event.key, text_of(event.value), event.version) if isinstance(event, KeyPut) else event
-            )
+            if isinstance(event, KeyPut):
+                event = KeyPut(event.key, text_of(event.value), event.version)
+            self._ready += self._catch_up.take(event)
         return self._ready.popleft()
 
 
