@@ -24,7 +24,7 @@ class ActorInfo:
     """The name of its class."""
 
     depth: int
-    """Messages in its mailbox."""
+    """Messages in its mailbox, without the calls that have timed out."""
 
     size: int
     """The total bytes of the queued messages from other nodes. Local messages are not serialized and do not count."""
