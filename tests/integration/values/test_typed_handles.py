@@ -10,6 +10,7 @@ from decimal import Decimal
 from typing import Generic, TypeVar, get_args
 
 import httpx
+import numpy as np
 import pytest
 from pydantic import BaseModel, Field, SecretStr
 
@@ -23,6 +24,7 @@ from clusterkit import (
     Store,
     Topic,
     UnsupportedPayload,
+    UsageError,
     cache_app,
     connect,
     message,
@@ -187,8 +189,38 @@ async def test_a_subclass_of_a_cache_can_name_its_loader_read(node):
     assert await Files().get("a") == "A"
 
 
-async def test_an_untyped_update_repairs_a_value_whose_class_has_changed(node):
-    offer, quote = (make_dataclass(name, [("price", Decimal)]) for name in ("Offer", "Quote"))
+@pytest.mark.parametrize("name", ["Offer", "Line"])
+async def test_a_value_whose_class_has_changed_is_repaired_from_its_plain_item(node, name):
+    changed = make_dataclass(name, [("price", Decimal)], module=__name__)
     await node.store("lines", type=Line).put("a", LINE)
-    await node.store("lines").update("a", lambda line: {"price": line["price"]})
-    assert await node.store("lines", type=offer | quote).get("a") == offer(LINE.price)
+    old, lines = await node.store("lines").item("a"), node.store("lines", type=changed)
+    await lines.put("a", changed(Decimal(old.value["price"])), version=old.version)
+    assert await lines.get("a") == changed(LINE.price)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"), [(Line, LINE), (list[Decimal | str], [Decimal(1)]), (dict[str, np.ndarray], {"a": np.ones(1)})]
+)
+async def test_a_store_without_the_type_does_not_write_back_a_typed_value(node, kind, value):
+    typed, plain = node.store("lines", type=kind), node.store("lines")
+    version = await typed.put("a", value)
+    with pytest.raises(UsageError, match=r"'a'.*type="):
+        await plain.update("a", lambda same: same)
+    item = await plain.item("a")
+    with pytest.raises(UsageError, match="type="):
+        await plain.put("a", item.value, version=item.version)
+    assert (await typed.item("a")).version == version
+
+
+@message
+@dataclass
+class Tip:
+    amount: Decimal
+
+
+@pytest.mark.parametrize(("kind", "value"), [(None, np.ones(1)), (Tip, Tip(Decimal(1))), (list[int], [1])])
+async def test_a_store_without_the_type_updates_a_value_that_needs_none(node, kind, value):
+    await node.store("lines", type=kind).put("a", value)
+    await node.store("lines").update("a", lambda same: same)
+    read = await node.store("lines", type=kind).get("a")
+    assert (type(read), read) == (type(value), value)
