@@ -5,7 +5,7 @@
 """
 
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from types import GenericAlias
 from typing import Annotated, Any, get_type_hints
@@ -49,8 +49,9 @@ class ModelInput:
 
     def _by_name_or_alias(self, values: dict[str, Any]) -> Any:
         given = values["root"] if self._kind.__pydantic_root_model__ else values
+        may_be_renamed = not values.keys() <= self._kind.__pydantic_fields__.keys() and prepares_input(self._kind)
         try:
-            model = self._kind.model_validate(given, by_name=True, by_alias=False)
+            model = self._kind.model_validate(given, by_name=True, by_alias=may_be_renamed)
         except Exception:
             if (model := self._by_alias(values)) is None:
                 raise
@@ -98,6 +99,19 @@ def input_names(kind: Any) -> dict[str, str]:
         for choice in (name, *getattr(alias, "choices", [alias or name])):
             names[choice if isinstance(choice, str) else choice.path[0]] = name
     return names
+
+
+def former_names(kind: Any, sent: Container[str]) -> dict[str, str]:
+    """Return the missing fields of a pydantic class by the alias under which each was ``sent``.
+
+    A model that `prepares_input` has none: its own code may convert them, and `ModelInput` tries the aliases after that.
+    """
+    fields, names = getattr(kind, "__pydantic_fields__", {}), {}
+    for name in [name for name in fields if name not in sent]:
+        aliases = getattr(fields[name].validation_alias, "choices", [fields[name].validation_alias])
+        former = [alias for alias in aliases if type(alias) is str and alias in sent and alias not in fields]
+        names |= dict.fromkeys(former[:1], name)
+    return {} if names and hasattr(kind, "model_config") and prepares_input(kind) else names
 
 
 def prepares_input(model: Any) -> bool:

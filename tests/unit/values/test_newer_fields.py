@@ -4,10 +4,10 @@ import math
 from dataclasses import dataclass
 from decimal import Decimal
 from itertools import count
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
-from pydantic import BaseModel, Field, PrivateAttr, create_model, model_validator
+from pydantic import AfterValidator, AliasChoices, BaseModel, Field, PrivateAttr, create_model, model_validator
 
 from clusterkit import ValueUnreadable, message, register_type
 from clusterkit.store.limits import pack, unpack
@@ -118,3 +118,33 @@ def test_a_strict_model_still_gets_an_unset_field_through_an_alias_or_a_validato
     aliased = model(extra="forbid", new=(int, Field(alias="old")))
     converting = model(lambda data: {"new": data["old"]}, extra="forbid", new=int)
     assert [read(value, kind).new for kind in (aliased, converting)] == [3, 3]
+
+
+@pytest.mark.parametrize("extra", [None, "forbid", "allow", "ignore"])
+@pytest.mark.parametrize("alias", ["cost", AliasChoices("price", "cost")])
+def test_a_renamed_field_is_read_by_its_alias(alias, extra):
+    old = model(cost=Decimal)(cost=Decimal("1.10"))
+    new = model(extra=extra, price=(Decimal, Field(Decimal(0), validation_alias=alias)))
+    assert read(old, new).model_dump(exclude_unset=True) == {"price": Decimal("1.10")}
+    assert after_update(old, new) == {"price": "1.10"}
+
+
+def test_a_renamed_field_is_not_validated_twice_and_stays_unset():
+    doubled = Annotated[int, AfterValidator(lambda cents: cents * 2)]
+    old, new = model(cost=(doubled, 7)), model(price=(doubled, Field(0, alias="cost")))
+    assert read(old(cost=2), new).price == 4
+    assert (read(old(), new).price, read(old(), new).model_fields_set) == (7, set())
+
+
+def test_a_model_sees_its_raw_input_before_an_alias_is_followed():
+    def to_cents(data):
+        return {"cents": data["euros"] * 100} if "euros" in data else data
+
+    old, cents = model(euros=int)(euros=2), (int, Field(0, validation_alias=AliasChoices("cents", "euros")))
+    assert read(old, model(to_cents, cents=cents)).cents == 200
+    assert read(old, model(lambda data: data, cents=cents)).cents == 2
+
+
+def test_a_new_field_does_not_take_the_value_of_a_field_that_its_alias_names():
+    new = model(name=(str, Field(alias="title")), author=(str, Field("nobody", alias="name")))
+    assert read(model(name=str)(name="Pears"), new).model_dump() == {"name": "Pears", "author": "nobody"}
