@@ -33,7 +33,7 @@ from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError
 from clusterkit.introspection.libraries import is_init_var
 from clusterkit.values.annotations import codec_of, compile_annotation
-from clusterkit.values.codecs.base import Codec, all_parts
+from clusterkit.values.codecs.base import PLAIN, Children, Codec, SavedMessage, all_parts
 from clusterkit.values.codecs.loader import load_object
 from clusterkit.values.field_checks import Check, Mismatch, shown, summary
 from clusterkit.values.loaded_classes import home_of, is_unimported
@@ -313,3 +313,12 @@ _NODE_ID = _types[NODE_ID_NAME] = MessageType(NodeId, NODE_ID_NAME)
 _ClockType(VectorClock, "entries", inside=True)
 _ClockType(DottedVersionVectorSet, "entries", "pending")
 _ClockType(HybridClock, "last", "max_skew")
+
+
+def untyped_parts(tree: Any, *, all_fields: bool = False) -> Children:
+    """Return the parts of a message or of a container without an annotation, because these parts may hold messages."""
+    if type(tree) is SavedMessage and tree.tag in marked_types():
+        codecs = find_type(tree.tag).codecs | (find_type(tree.tag).all_codecs if all_fields else {})
+        return ((name, part, codecs.get(name, PLAIN)) for name, part in tree.value.items())
+    parts = tree if type(tree) is list else tree.values() if type(tree) is dict else ()
+    return (("", part, PLAIN) for part in parts)

@@ -119,7 +119,7 @@ class Packing:
             return None
         unsets: list[list[str] | None]
         if isinstance(record, DataclassRecord):
-            form, unsets = _attributes(record.names, values), [None] * len(values)
+            form, unsets = _attributes(record.names, values), [writer.unset_of(values[0])] * len(values)
         else:
             form, unsets = Form.fields([*map(record.read, values)]), [*map(writer.unset_of, values)]
         if form.kind == GROUPS or not form.parts:

@@ -147,7 +147,8 @@ class Unpacking:
 
     def _objects(self, reader: ObjectCodec[Any], content: Column, unsets: Any, opener: Open, depth: int) -> Build:
         fields, codecs = self._fields(reader.names, content, depth), dict(reader.codecs)
-        if any(mark.startswith(ZONE_MARK) for mark in {*chain.from_iterable(unsets or ())}):
+        require(not reader.other_orders(marks := {*chain.from_iterable(unsets or ())}))
+        if any(mark.startswith(ZONE_MARK) for mark in marks):
             fields |= _in_zones(fields, unsets)
         for name in () if reader.record.has_hooks else reader.record.none_by_default:  # a hook may replace such a None
             if not codecs.get(name, PLAIN).matches(None):
