@@ -2,9 +2,8 @@
 
 from clusterkit.core.text import quoted, utf8_size
 from clusterkit.errors import ConfigError
-from clusterkit.kernel.value_types import declare_type
 from clusterkit.store.protocol.placement import MAX_COPIES
-from clusterkit.values.typed import ValueType
+from clusterkit.values.typed import ValueType, value_type_of
 
 MAX_NAME = 64  # bytes
 
@@ -19,7 +18,7 @@ def check_store(name: str, copies: int) -> None:
 
 def check_store_type(annotation: object, merge: object) -> ValueType | None:
     """Validate and compile the ``type=`` of a store."""
-    kind = declare_type(annotation)
+    kind = value_type_of(annotation)
     if kind is not None and merge is not None:
         raise ConfigError("a store cannot have both type= and merge=, because an export merges without the type")
     if kind is not None and kind.holds_secret:
