@@ -106,12 +106,16 @@ def former_names(kind: Any, sent: Container[str]) -> dict[str, str]:
 
     A model that `prepares_input` has none: its own code may convert them, and `ModelInput` tries the aliases after that.
     """
-    fields, names = getattr(kind, "__pydantic_fields__", {}), {}
-    for name in [name for name in fields if name not in sent]:
-        aliases = getattr(fields[name].validation_alias, "choices", [fields[name].validation_alias])
-        former = [alias for alias in aliases if type(alias) is str and alias in sent and alias not in fields]
-        names |= dict.fromkeys(former[:1], name)
-    return {} if names and hasattr(kind, "model_config") and prepares_input(kind) else names
+    fields = getattr(kind, "__pydantic_fields__", {})
+    aliases = {  # the first of its choices comes last, and so wins
+        name: alias
+        for name, field in fields.items()
+        for alias in reversed(getattr(field.validation_alias, "choices", [field.validation_alias]))
+        if name not in sent and type(alias) is str and alias in sent and alias not in fields
+    }
+    if aliases and hasattr(kind, "model_config") and prepares_input(kind):
+        return {}
+    return {alias: name for name, alias in aliases.items()}
 
 
 def prepares_input(model: Any) -> bool:

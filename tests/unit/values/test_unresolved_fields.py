@@ -1,15 +1,15 @@
 """A ``type=`` is refused if the annotation of a field cannot be resolved."""
 
 from dataclasses import dataclass
+from decimal import Decimal
 from enum import StrEnum
 from importlib import import_module
 from typing import TYPE_CHECKING, ClassVar, NamedTuple, TypedDict
 
 import pytest
 
-from clusterkit import CacheGroup, ConfigError, message, register_type
+from clusterkit import ConfigError, message, register_type
 from clusterkit.store.limits import pack, unpack
-from clusterkit.testing import SimCluster
 from clusterkit.values.typed import value_type_of
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ register_type(Registered, pack=repr, unpack=str)
 @pytest.mark.parametrize("kind", [Order, Reply, Page])
 def test_an_unresolved_field_is_refused(kind):
     with pytest.raises(ConfigError, match=rf"status.*{kind.__name__}.*TYPE_CHECKING"):
-        value_type_of(list[kind])
+        pack([], kind=value_type_of(list[kind]))
 
 
 @pytest.mark.parametrize("kind", [Resolved, Marked, Registered])
@@ -82,20 +82,14 @@ def test_a_right_type_is_accepted(kind):
     assert pack([], kind=value_type_of(list[kind]))
 
 
-@pytest.mark.simulation(seed=1)
-@pytest.mark.parametrize(
-    "declare",
-    [
-        lambda node, kind: node.store("orders", type=kind),
-        lambda node, kind: node.topic("orders", type=kind),
-        lambda node, kind: CacheGroup(node, "orders", str, type=kind),
-    ],
-    ids=["store", "topic", "cache"],
-)
-async def test_the_declaration_raises_the_error(declare):
-    async with SimCluster(1) as sim:
-        with pytest.raises(ConfigError, match="Order"):
-            declare(sim["a"], Order | None)
+def test_a_class_may_be_defined_between_the_declaration_and_the_first_write(monkeypatch):
+    @dataclass
+    class Early:
+        price: "Late"  # noqa: F821
+
+    kind = value_type_of(Early)
+    monkeypatch.setitem(globals(), "Late", Decimal)
+    assert unpack(pack(Early(Decimal(2)), kind=kind), kind=kind) == Early(Decimal(2))
 
 
 def test_a_module_that_is_still_loading_is_judged_at_the_first_use(tmp_path, monkeypatch):
