@@ -1,13 +1,15 @@
 """Over HTTP, pydantic formats a model, and the parts that it does not know have their plain form."""
 
+from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Annotated
 
 import numpy as np
 import pytest
-from pydantic import Field, PlainSerializer, create_model
+from pydantic import BaseModel, Field, PlainSerializer, create_model, field_serializer
 
-from clusterkit import register_type
-from clusterkit.values.typed import ValueType
+from clusterkit import ConfigError, register_type
+from clusterkit.values.typed import ValueType, check_served
 
 
 class Weight:
@@ -54,3 +56,43 @@ def test_binary_data_needs_the_setting_of_its_model():
     with pytest.raises(ValueError, match="utf-8"):
         served(bytes, b"\xff")
     assert served(bytes, b"\xff", ser_json_bytes="base64") == {"part": "_w=="}
+
+
+@dataclass
+class Account:
+    name: str
+    password: str = "secret"
+
+
+register_type(Account, pack=lambda account: account.name, unpack=Account)
+
+
+class Team(BaseModel):
+    teams: list["Team"] = []
+    owner: Account
+    former: Account | None = Field(None, exclude=True)
+
+
+class NamedTeam(Team):
+    teams: list["NamedTeam"] = []
+    members: list[Annotated[Account, PlainSerializer(lambda account: account.name)]] = []
+
+    @field_serializer("owner")
+    def _name(self, owner):
+        return owner.name
+
+
+@pytest.mark.parametrize(
+    "kind", [Team, list[Team] | None, NamedTeam | Account, create_model("Club", members=Sequence[Account])]
+)
+def test_a_registered_dataclass_is_not_served_with_all_its_fields(kind):
+    with pytest.raises(ConfigError, match=r"Account.*PlainSerializer"):
+        check_served(ValueType(kind))
+
+
+def test_a_registered_dataclass_is_served_by_a_serializer_or_without_a_model():
+    team = NamedTeam(owner=Account("ada"), former=Account("bob"), members=[Account("eve")])
+    check_served(kind := ValueType(NamedTeam))
+    assert kind.for_http(team) == {"teams": [], "owner": "ada", "members": ["eve"]}
+    check_served(kind := ValueType(list[Account]))
+    assert kind.for_http([Account("ada")]) == ["ada"]
