@@ -49,9 +49,12 @@ class ModelInput:
 
     def _by_name_or_alias(self, values: dict[str, Any]) -> Any:
         given = values["root"] if self._kind.__pydantic_root_model__ else values
-        may_be_renamed = not values.keys() <= self._kind.__pydantic_fields__.keys() and prepares_input(self._kind)
         try:
-            model = self._kind.model_validate(given, by_name=True, by_alias=may_be_renamed)
+            model = self._kind.model_validate(
+                given,
+                by_name=True,
+                by_alias=not values.keys() <= self._kind.__pydantic_fields__.keys() and prepares_input(self._kind),
+            )  # an unknown key may be a former name, which `former_names` leaves to such a model
         except Exception:
             if (model := self._by_alias(values)) is None:
                 raise

@@ -12,11 +12,10 @@ from contextvars import ContextVar
 from typing import Any
 
 from clusterkit.values.codecs.base import Codec
+from clusterkit.values.records import STORING as STORING  # noqa: PLC0414
 
 RECEIVER: ContextVar[Any] = ContextVar("clusterkit_receiver", default=None)
 """The kernel that decoded references belong to."""
-STORING: ContextVar[bool] = ContextVar("clusterkit_storing", default=False)
-"""Whether the payload that is being packed will be stored."""
 
 # These names look like messages, but they are the tags in sent and stored values, so they must never change.
 REF_NAME = "clusterkit.Ref (needs 0.5.0)"
