@@ -27,12 +27,12 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 from clusterkit.keyed.fields.inferred import FieldClasses, is_data_class
-from clusterkit.keyed.fields.tuple_order import MovedFieldsError, TupleOrder
 from clusterkit.values.codecs.base import SCALARS
 from clusterkit.values.codecs.objects import registered_codec
 from clusterkit.values.codecs.zones import zone_name
 from clusterkit.values.field_checks import shown
 from clusterkit.values.records import is_record, is_simple_model, record_of
+from clusterkit.values.tuple_order import MovedFieldsError, TupleOrder
 
 Form = list[Any] | None
 

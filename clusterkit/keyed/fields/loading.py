@@ -10,7 +10,6 @@ from functools import cached_property, partial
 from typing import Any
 
 from clusterkit.keyed.fields.saved_values import plain
-from clusterkit.keyed.fields.tuple_order import TupleOrder
 from clusterkit.keyed.fields.unknown_fields import UnknownFields
 from clusterkit.values.checksums import field_hints, is_moved, shape_of, text_of_hint
 from clusterkit.values.codecs.base import PLAIN, SCALARS, Codec, SavedMessage, Tagged, convert_at
@@ -22,6 +21,7 @@ from clusterkit.values.loaded_classes import class_at
 from clusterkit.values.message_types import find_type
 from clusterkit.values.records import record_of
 from clusterkit.values.stored import check_fit, follow_moves, tag_of
+from clusterkit.values.tuple_order import TupleOrder
 
 
 class FieldLoader:

@@ -30,13 +30,13 @@ from clusterkit.keyed.fields.forms import Restoration
 from clusterkit.keyed.fields.loading import FieldLoader
 from clusterkit.keyed.fields.packing import OWN, StateField, StatePacker
 from clusterkit.keyed.fields.saved_values import FieldPacker, forms_of, is_same, parse, plain, shapes_of
-from clusterkit.keyed.fields.tuple_order import ORDER, MovedFieldsError, TupleOrder
 from clusterkit.keyed.fields.unknown_fields import UnknownFields
 from clusterkit.values.checksums import checksum, definitions_checksum, is_moved, named_types, text_of_hint
 from clusterkit.values.codecs.containers import allowing_losses
 from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.payload_checks import misfit
 from clusterkit.values.stored import check_fit
+from clusterkit.values.tuple_order import ORDER, MovedFieldsError, TupleOrder
 
 _DEFINITIONS = "_defined:"  # followed by the name of a field
 _MODULE = "_module:"  # followed by a module that has a type of the annotations

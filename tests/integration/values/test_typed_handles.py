@@ -36,6 +36,7 @@ from tests.integration.support.web_servers import isolate_group
 from tests.simulation.admin.test_dashboard import tab_on
 from tests.support.bids import BID, LINE, Bid, Line
 from tests.support.nodes import QUICK
+from tests.unit.values.test_http_forms import Team
 
 
 class Profile(BaseModel):
@@ -224,3 +225,12 @@ async def test_a_store_without_the_type_updates_a_value_that_needs_none(node, ki
     await node.store("lines").update("a", lambda same: same)
     read = await node.store("lines", type=kind).get("a")
     assert (type(read), read) == (type(value), value)
+
+
+async def test_a_type_that_cannot_be_read_or_served_is_refused_before_the_first_value(node):
+    with pytest.raises(ConfigError, match="Missing"):
+        node.topic("teams", type=make_dataclass("Broken", [("part", "Missing")])).subscribe()
+    with pytest.raises(ConfigError, match="Account"):
+        cache_app(CacheGroup(node, "teams", str, type=Team))
+    with pytest.raises(ConfigError, match="Account"):
+        web.event_stream(node.topic("teams", type=Team).subscribe())
