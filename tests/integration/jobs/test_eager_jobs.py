@@ -204,3 +204,12 @@ async def test_a_job_that_an_actor_enqueues_after_its_save_runs():
     async with IsolatedJobs(eager=True), Node("shop") as node:
         await node.actors(Order)["ada"].pay()
         assert await asyncio.wait_for(shipped.get(), 30) == "pear"
+
+
+def test_a_unique_job_that_enqueues_itself_does_not_wait_for_itself():
+    @job(unique_key="page")
+    def crawl(page: int, depth: int) -> int:
+        return current_job().sync.jobs.enqueue(crawl, page, depth - 1).result(30) + 1 if depth else 0
+
+    with IsolatedJobs(eager=True):
+        assert clusterkit.sync.Node("shop").jobs.enqueue(crawl, 7, 2).result(30) == 2

@@ -57,3 +57,21 @@ async def test_stored_keys_with_and_without_a_digest_of_headers_still_count(tmp_
         assert not (await jobs.submit(render, [7], headers={"tenant": "bob"})).is_duplicate
         jobs.work(render)
         assert [await jobs.handle(name).result(60) for name in ("former", "tenant")] == ["former", "tenant"]
+
+
+@pytest.mark.stored
+async def test_a_stored_turn_holds_back_a_newer_job(tmp_path, monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
+    async with Node("shop", database=f"sqlite:///{tmp_path}/shop.db") as node:
+        store = node.store("clusterkit.jobs")
+        older = await node.jobs.submit(render, [7], id="older", delay=3_600)
+        await store.delete("unique/render\t7")  # as if the job had started, and were waiting for a retry
+        await store.put("unique/\trender\t7", [1, "older", ""])
+        newer = await node.jobs.submit(render, [7, "newer"])
+        node.jobs.work(render)
+        async for info in newer.watch():
+            assert not info.attempts
+            if info.state == "scheduled":
+                break
+        await older.cancel()
+        assert await newer.result(60) == "newer"

@@ -258,6 +258,64 @@ async def test_invalid_options_of_a_call_are_refused():
         assert await states(jobs) == []
 
 
+# -- the order of a key's jobs
+
+
+@pytest.mark.parametrize("options", [{}, {"concurrency_key": "page"}, {"cluster_concurrency": 1}])
+@pytest.mark.parametrize("older", ["is slow", "fails", "fails after a step", "has a child", "loses its worker"])
+async def test_the_newest_job_of_a_key_writes_last(older, options):
+    written = []
+
+    @job(unique_key="page", replace=True, backoff=20, **options)
+    async def index(page: int, text: str) -> None:
+        run = current_job()
+        if text == "old":
+            if older == "fails after a step":
+                await run.step("read", int)
+            if older == "has a child":
+                await run.map("parts", render, range(20))
+            await asyncio.sleep(5)
+            if older.startswith("fails") and run.attempt == 1:
+                raise OSError
+        written.append(text)
+
+    async with SimCluster(3) as sim:
+        jobs = sim["a"].jobs
+        sim["c"].jobs.work(index, render, concurrency=2)
+        first = await jobs.enqueue(index, 7, "old")
+        await asyncio.sleep(3)
+        if older == "loses its worker":
+            sim.crash("c", reset=False)
+        sim["b"].jobs.work(index)
+        await (await jobs.enqueue(index, 7, "cancelled", delay=1)).cancel()
+        second = await jobs.enqueue(index, 7, "new")
+        await asyncio.gather(first.result(200), second.result(200))
+        assert (written, (await second.info()).attempts) == (["old", "new"], 1)
+
+
+@pytest.mark.parametrize("older", ["sleeps", "waits", "has failed", "is cancelled", "has another key"])
+async def test_an_older_job_does_not_hold_back_a_newer_one_if_it(older):
+    @job(unique_key="page", retries=0)
+    async def review(page: int, is_old: bool) -> None:
+        run = current_job()
+        if is_old and older == "has failed":
+            raise OSError
+        if is_old:
+            await {"sleeps": run.sleep, "waits": run.wait}.get(older, run.step)(*arguments)
+
+    arguments = {"sleeps": ("day", 86_400), "waits": ("approval",)}.get(older, ("slow", asyncio.sleep, 1_000))
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        jobs.work(review)
+        first = await jobs.enqueue(review, 8 if older == "has another key" else 7, True)
+        await asyncio.sleep(3)
+        second = await jobs.enqueue(review, 7, False)
+        await asyncio.sleep(3)
+        if older == "is cancelled":
+            await first.cancel()
+        await second.result(10)
+
+
 # -- deadlines and headers
 
 
