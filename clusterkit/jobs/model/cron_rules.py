@@ -89,10 +89,10 @@ def interval_of(timing: str) -> float | None:
 
 
 def misleading_step(expression: str) -> str | None:
-    """Return a warning if a valid cron expression has a step that can never be the time between two runs.
+    """Return why a valid cron expression is refused, if it has a step that can never be the time between two runs.
 
-    A step starts again at the end of its field, so ``*/90`` in the minutes runs hourly. ``*/7`` gets no warning: most
-    of its runs are seven minutes apart.
+    A step starts again at the end of its field, so ``*/90`` in the minutes would run hourly. ``*/7`` is accepted:
+    most of its runs are seven minutes apart.
     """
     for field, (unit, size) in zip(reversed(expression.split()), reversed(_FIELDS), strict=False):
         for term in field.split(","):
@@ -101,6 +101,7 @@ def misleading_step(expression: str) -> str | None:
             if step > size or (span == "*" and size / 2 < step < size):
                 return (
                     f"{term} in {expression!r:.200} does not mean every {step} {unit.split()[0]}, because a step starts"
-                    f" again after all {size} {unit}. For a fixed interval, give every= in place of the expression"
+                    f" again after all {size} {unit}. For a fixed interval, give every= in place of the expression."
+                    " For fixed times, list them, as in 0,45"
                 )
     return None

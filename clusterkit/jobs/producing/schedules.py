@@ -1,6 +1,5 @@
 """The methods of `JobQueue` that list schedules, and save, change and remove them at run time."""
 
-import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Unpack
@@ -12,13 +11,21 @@ from clusterkit.jobs.declaring.preparing import check_call
 from clusterkit.jobs.model.cron import declared_schedules, marks_of, redefine
 from clusterkit.jobs.model.cron_rules import EVERY, rule_of
 from clusterkit.jobs.model.info import ScheduleInfo, describe_schedule
-from clusterkit.jobs.model.records import CRON, QUEUE, SAVED, Declaration, ScheduleRecord, WorkerRecord, load, queue_in
+from clusterkit.jobs.model.records import (
+    CRON,
+    QUEUE,
+    SAVED,
+    Declaration,
+    ScheduleRecord,
+    WorkerRecord,
+    load,
+    member_of,
+    queue_in,
+)
 from clusterkit.jobs.storage.schedule_table import ScheduleTable
 from clusterkit.jobs.storage.table import BATCH, JobTable
 from clusterkit.runtime import wall_time
 from clusterkit.values.payload import PayloadError, encode
-
-logger = logging.getLogger("clusterkit.jobs")
 
 _MAX_ARGUMENTS = 65_536  # bytes; a dispatcher keeps the arguments of all schedules in memory
 
@@ -56,7 +63,8 @@ class ScheduleMethods:
 
         ``job`` is a function or its name. The options are those of `clusterkit.jobs.Jobs.cron`, and ``priority`` and
         ``paused``. Saving the same again changes nothing, and a paused schedule stays so unless ``paused`` is given.
-        Raises `ConfigError`, `TypeError` for arguments that do not fit, and `MessageTooLarge`.
+        Raises `ConfigError`, `TypeError` for arguments that do not fit, `MessageTooLarge`, and `UsageError` if the code
+        of a running member declares that name.
         """
         check_call((), {}, options, [*SavedOptions.__annotations__])
         declaration = _declare(self._type_of(job), name, expression, options)
@@ -94,12 +102,13 @@ class ScheduleMethods:
 
     async def _save(self, name: str, decide: Callable[[Declaration | None], Declaration]) -> ScheduleInfo:
         table = ScheduleTable(self._table.store)
-        declared = declared_schedules(await self._workers()).get(name)
+        if (declared := declared_schedules(await self._workers()).get(name)) is not None:
+            raise UsageError(
+                f"the schedule {name!r} is declared in code on {member_of(declared.workers[0])}, so a saved one would"
+                " not apply: change it there, pause its job, or save the schedule under another name"
+            )
         saved, is_new = await table.save(name, decide)
-        if declared is None:
-            return describe_schedule(name, await table.define(name, saved, is_new=is_new), saved, None)
-        logger.warning("the schedule %r was saved, but applies only when no running member declares that name", name)
-        return await self.schedule(name)
+        return describe_schedule(name, await table.define(name, saved, is_new=is_new), saved, None)
 
     async def remove_schedule(self, name: str) -> bool:
         """Remove a schedule that is saved or no longer declared. Return False if a running member declares it."""

@@ -107,6 +107,7 @@ async def test_an_occurrence_that_its_schedule_has_not_decided_is_no_job():
         (None, {"every": 5, "timezone": "Europe/Berlin"}, "no time zone"),
         ("@daily", {"queue": "a, b)"}, "invalid queue"),
         ("@daily", {"expires": -1}, "expires is -1"),
+        ("*/90 * * * *", {}, "does not mean every 90 minutes"),
         ("0 3 * * * (saved)", {}, "invalid cron expression"),
     ],
 )
@@ -115,10 +116,18 @@ def test_a_wrong_schedule_is_refused(expression, options, named):
         cron(expression, **options)(job(lambda: None))
 
 
-def test_a_misleading_step_is_accepted_with_a_warning(caplog):
-    cron("*/90 * * * *", name="digest")(job(lambda: None))
-    [record] = caplog.records
-    assert all(part in record.getMessage() for part in ("'digest'", "*/90", "every="))
+@simulation
+async def test_a_saved_schedule_with_a_misleading_step_still_runs_and_can_be_changed(monkeypatch):
+    async with SimCluster(1, app=work) as sim:
+        jobs = sim["a"].jobs
+        with monkeypatch.context() as patch:
+            patch.setattr("clusterkit.jobs.declaring.declarations.misleading_step", lambda _: None)
+            await jobs.save_schedule("s", note, "*/90 * * * * *", args=["old"])
+        assert (await jobs.change_schedule("s", args=["new"])).expression == "*/90 * * * * *"
+        with pytest.raises(ConfigError, match="every="):
+            await jobs.change_schedule("s", expression="*/45 * * * *")
+        await asyncio.sleep(70)
+    assert set(texts()) == {"new"}
 
 
 @simulation
@@ -191,10 +200,12 @@ async def test_a_change_keeps_typed_arguments_and_a_wrong_one_changes_nothing():
 async def test_the_code_counts_before_a_saved_schedule(caplog):
     async with SimCluster(3, app=work) as sim:
         jobs = sim["a"].jobs
+        await jobs.save_schedule("s", note, every=10, args=["saved"])
         await sim["c"].jobs.cron(note, every=10, args=["code"], name="s")
         with pytest.raises(UsageError, match="declared in code"):
             await jobs.change_schedule("s", paused=True)
-        assert (await jobs.save_schedule("s", note, every=10, args=["saved"])).members == ["c"]
+        with pytest.raises(UsageError, match="declared in code on c"):
+            await jobs.save_schedule("s", note, every=10, args=["refused"])
         await asyncio.sleep(15)
         await sim.stop("c")
         await asyncio.sleep(10)

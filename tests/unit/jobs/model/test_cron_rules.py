@@ -53,12 +53,12 @@ def test_a_wrong_interval_is_refused(timing):
         ("0 0 * * */14", "every 14 days"),
     ],
 )
-def test_a_step_that_cannot_be_the_interval_gets_a_warning(expression, named):
+def test_a_step_that_cannot_be_the_interval_is_named(expression, named):
     assert named in misleading_step(expression)
 
 
 @pytest.mark.parametrize(
     "expression", ["*/7 * * * *", "*/30 */12 * * *", "*/60 */24 * * *", "5-50/45 * * * *", "@daily", "@every 90m"]
 )
-def test_other_steps_get_none(expression):
+def test_other_steps_are_accepted(expression):
     assert misleading_step(expression) is None
