@@ -108,21 +108,22 @@ assert write.call_count == 1
         assert project.ran() == ["first", "late-1", "late-2"]
 
 
-async def test_the_options_for_django_warn_once_without_it():
+async def test_the_options_for_django_are_refused_without_it():
     program = """
-from clusterkit import job, sync
+from clusterkit import ConfigError, job, sync
 from clusterkit.testing import IsolatedJobs
 
 with IsolatedJobs() as queue:
     for option in ("enqueue_on_commit", "enqueue_in_transaction"):
-        function = job(name=f"with {option}", **{option: True})(lambda: None)
-        for _ in range(2):
-            sync.Node("shop").jobs.enqueue(function)
-    assert len(queue.enqueued()) == 4
+        try:
+            sync.Node("shop").jobs.enqueue(job(name=f"with {option}", **{option: True})(lambda: None))
+        except ConfigError as error:
+            print(error)
+    assert queue.enqueued() == []
 """
     options = {"capture_output": True, "text": True, "timeout": 60, "check": True}
     done = await asyncio.to_thread(subprocess.run, [sys.executable, "-c", program], **options)
-    assert re.findall("'with (.*?)'.*Django.*connection=", done.stderr) == [
+    assert re.findall("'with (.*?)'.*Django.*connection=", done.stdout) == [
         "enqueue_on_commit",
         "enqueue_in_transaction",
     ]

@@ -30,7 +30,7 @@ from clusterkit import (
 from clusterkit.jobs.producing import pending
 from clusterkit.store.sql.postgres.tables import ddl
 from clusterkit.testing import IsolatedJobs
-from tests.integration.transactions.connections import ASYNC, BLOCKING, engine, transaction
+from tests.integration.transactions.connections import ASYNC, BLOCKING, done, engine, transaction
 from tests.support import forked
 from tests.support.nodes import QUICK, eventually
 from tests.support.pages import ROOT, blocks_of
@@ -375,3 +375,25 @@ async def test_a_committed_job_is_known_by_its_id_without_a_worker(node, url, is
         node.jobs.work(note)
         assert [await other.jobs.handle(name).result(60) for name in ("read", "answered", "awaited")] == [1, 3, 4]
         assert sorted(RAN) == [1, 3, 4]
+
+
+@pytest.mark.parametrize("kind", ["sqlalchemy-session", "sqlalchemy-async-session"])
+async def test_a_commit_that_would_roll_back_raises_and_stores_no_job(node, url, kind):
+    async with transaction(kind, url) as tx:
+        await tx.execute("SELECT 1")
+        await node.jobs.submit(note, ["rolled back"], after_commit=tx.connection)
+        with pytest.raises(sqlalchemy.exc.DBAPIError):
+            await tx.execute("SELECT 1 / 0")
+        with pytest.raises(sqlalchemy.exc.DBAPIError, match=r"session\.rollback"):
+            await tx.end("commit")
+        await tx.end("rollback")
+
+        handle = await node.jobs.submit(note, ["committed"], after_commit=tx.connection)
+        savepoint = await done(tx.connection.begin_nested())
+        with pytest.raises(sqlalchemy.exc.DBAPIError):
+            await tx.execute("SELECT 1 / 0")
+        await done(savepoint.rollback())
+        await tx.end("commit")
+    node.jobs.work(note)
+    assert await handle.result(60) == "committed"
+    assert [info.id async for info in node.jobs.list()] == [handle.id]
