@@ -42,11 +42,12 @@ def as_a_dict() -> dict[str, int]:
     return defaultdict(int)
 
 
-async def test_a_defaultdict_that_would_get_another_factory_fails_the_job(caplog):
+@pytest.mark.parametrize("function", [unannotated, with_a_lambda])
+async def test_a_defaultdict_that_would_get_another_factory_fails_the_job(function, caplog):
     with pytest.raises(JobFailed, match=r"'group' .* without its factory"):
-        await warnings_of(lambda run: run.step("group", with_a_lambda), caplog)
+        await warnings_of(lambda run: run.step("group", function), caplog)
 
 
-@pytest.mark.parametrize("function", [unannotated, with_a_class, nested, as_a_dict])
+@pytest.mark.parametrize("function", [with_a_class, nested, as_a_dict])
 async def test_a_defaultdict_that_its_annotation_describes_is_not_reported(function, caplog):
     assert await warnings_of(lambda run: run.step("group", function), caplog) == []
