@@ -109,3 +109,50 @@ def test_an_obstacle_that_was_removed_is_not_named():
             await sim["a"].jobs.cancel_all()
 
     simulate(main, seed=1)
+
+
+@pytest.mark.parametrize(("workers", "slots"), [("a", 1), ("bc", 2)])
+def test_jobs_that_await_others_in_all_slots_lend_them(workers, slots):
+    computing, most = set(), []
+
+    @job(retries=0)
+    async def count(depth: int) -> int:
+        run = current_job()
+        handles = await run.node.jobs.enqueue_many(count, [(depth - 1,)] * 2 if depth else [])
+        below = await asyncio.gather(*(handle.result() for handle in handles))
+        computing.add(run.id)
+        most.append(len(computing))
+        await asyncio.sleep(10)
+        computing.remove(run.id)
+        return 1 + sum(below)
+
+    async def main():
+        async with SimCluster(3) as sim:
+            for name in workers:
+                sim[name].jobs.work(count, concurrency=slots)
+            handles = await sim["a"].jobs.enqueue_many(count, [(2,)] * len(workers) * slots)
+            return {await handle.result(2_000) for handle in handles}
+
+    assert simulate(main, seed=1) == {7}
+    assert max(most) <= len(workers) * slots
+
+
+def test_a_slot_is_not_lent_to_a_paused_job_or_after_the_wait():
+    @job(retries=0)
+    async def impatient() -> None:
+        jobs = current_job().node.jobs
+        handle = await jobs.enqueue(nap)
+        with pytest.raises(TimeoutError):
+            await handle.result(30)
+        await jobs.resume(nap)
+        await asyncio.sleep(30)
+        assert (await handle.info()).state == "waiting"
+
+    async def main():
+        async with SimCluster(1) as sim:
+            jobs = sim["a"].jobs
+            jobs.work(impatient, nap, concurrency=1)
+            await jobs.pause(nap)
+            await (await jobs.enqueue(impatient)).result(100)
+
+    simulate(main, seed=1)
