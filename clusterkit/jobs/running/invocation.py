@@ -17,6 +17,7 @@ from clusterkit.core.foreign_errors import cause_of, name_of, text_of, trace_of
 from clusterkit.core.trackers import set_tag
 from clusterkit.errors import ClusterError, MessageTooLarge
 from clusterkit.introspection.frames import without_modules
+from clusterkit.jobs import isolation
 from clusterkit.jobs.declaring.control import RetryJob, allowed_retries, judge
 from clusterkit.jobs.declaring.definition import JobType
 from clusterkit.jobs.model import transitions
@@ -221,7 +222,13 @@ class Invocation(NamedTuple):
             )
         else:
             if len(packed) <= self.max_payload:
-                return Outcome(partial(transitions.succeed, result=packed))
+                return Outcome(
+                    partial(
+                        transitions.succeed,
+                        result=packed,
+                        keeps_arguments=self.job.keeps_arguments or isolation.current is not None,
+                    )
+                )
             error = MessageTooLarge(f"the result has {len(packed):,} bytes; the maximum is {self.max_payload:,}")
             problem = _summary(error)
         return Outcome(partial(transitions.give_up, error=problem, traceback=""), error)

@@ -23,6 +23,7 @@ import clusterkit
 from clusterkit import ConfigError, FailJob, JobFailed, MessageTooLarge, RetryJob, UsageError, cron, job, sync, web
 from clusterkit.contrib import celery
 from clusterkit.contrib.celery import AsyncResult, MaxRetriesExceededError, Retry, Task, shared_task
+from clusterkit.contrib.celery.exceptions import TaskRevokedError
 from clusterkit.contrib.celery.failures import add_note, original_of
 from clusterkit.contrib.celery.retrying import backoff
 from clusterkit.contrib.celery.values import storable
@@ -219,6 +220,58 @@ def test_a_direct_call_inside_the_task_itself_is_not_an_attempt():
     with IsolatedJobs(eager=True):
         outer.apply_async([1], task_id="a")
     assert seen == [(None, None, None), ("a", {0}, "a")]
+
+
+@pytest.mark.parametrize("time_limit", [None, 60])
+def test_a_task_that_ignores_its_result_loses_its_arguments_when_it_succeeds(node, time_limit):
+    @shared_task(ignore_result=True, time_limit=time_limit)
+    def log_in(password, *, fails):
+        if fails:
+            raise OSError
+
+    node.jobs.work(log_in, echo)
+    calls = log_in.delay("secret", fails=False), log_in.delay("secret", fails=True), echo.delay(1)
+    infos = [[*node.jobs.handle(call.id).watch()][-1] for call in (*calls, echo.apply_async([2], ignore_result=True))]
+    assert [(info.args, info.kwargs) for info in infos] == [
+        ([], {}),
+        (["secret"], {"fails": True}),
+        ([1], {}),
+        ([], {}),
+    ]
+
+
+def test_the_queue_of_a_test_keeps_all_arguments():
+    with IsolatedJobs(eager=True) as queue:
+        echo.apply_async([1], ignore_result=True)
+        assert [(info.state, info.args) for info in queue.enqueued()] == [("done", [1])]
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+@pytest.mark.parametrize("expires", [600, timedelta(minutes=10), "a datetime", "ISO text"])
+def test_a_retry_does_not_start_after_the_task_has_expired(node, monkeypatch, expires, is_late):
+    @shared_task(bind=True)
+    def send_code(self):
+        if not self.request.retries:
+            monkeypatch.setattr("clusterkit.contrib.celery.calls.time", lambda: now.timestamp() + 550 + 100 * is_late)
+            raise self.retry(countdown=0)
+        return "sent"
+
+    now = datetime.now(UTC)
+    deadline = now + timedelta(minutes=10)
+    expires = {"a datetime": deadline, "ISO text": deadline.isoformat()}.get(expires, expires)
+    node.jobs.work(send_code)
+    outcome = send_code.apply_async(expires=expires).get(WAIT, propagate=False)
+    assert isinstance(outcome, TaskRevokedError) if is_late else outcome == "sent"
+
+
+@pytest.mark.stored
+def test_the_stored_header_with_a_deadline_is_read():
+    @shared_task(bind=True)
+    def send_code(self):
+        raise self.retry(countdown=0)
+
+    with IsolatedJobs(eager=True), pytest.raises(TaskRevokedError):
+        sync.Node("shop").jobs.submit(send_code, id="a", headers={"celery.expires a": "1700000000.5"})
 
 
 def test_the_id_of_a_waiting_task_enqueues_nothing():

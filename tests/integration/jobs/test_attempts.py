@@ -164,18 +164,17 @@ async def test_the_own_exception_of_a_job_that_uses_the_node_decides_its_retries
     assert ("current_job().sync" in hint) is (drops or kind is TypeError)
 
 
-async def test_a_coroutine_that_outlives_the_function_gets_only_the_warning(node, caplog):
-    kept = []
+async def test_a_plain_job_may_read_the_node_and_hand_its_coroutines_to_the_loop(node, caplog):
+    loop = asyncio.get_running_loop()
 
     @job(retries=0)
-    def hoarder() -> None:
-        kept.append(current_job().node.store("s").put("k", 1))
+    def reader() -> str:
+        own = current_job().node
+        asyncio.run_coroutine_threadsafe(own.store("s").put("k", 1), loop).result(WAIT)
+        return own.id.name
 
-    for _ in range(2):
-        await (await start(node, hoarder)).result(WAIT)
-        kept.pop().close()
-    [warning] = [message for message in caplog.messages if "hoarder" in message]
-    assert "current_job().sync" in warning
+    assert await (await start(node, reader)).result(WAIT) == node.id.name
+    assert "reader" not in caplog.text
 
 
 async def test_a_dropped_coroutine_of_the_program_is_left_to_python(node):
