@@ -286,3 +286,29 @@ async def test_the_collector_skips_the_package_but_not_the_program(start):
         worker = await start(*WORK, "frozen", "--database", "sqlite:///jobs.db", "--burst")
         assert (await worker.code(), await handle.result()) == (0, [False, True]), worker.lines
     assert worker.count("the journal is closed") == 1
+
+
+async def test_a_worker_without_a_storage_prints_only_the_refusal(start, tmp_path):
+    (tmp_path / "tasks.py").write_text("from clusterkit import job\n@job\ndef mail(): ...")
+    worker = await start(*WORK, "tasks", CLUSTERKIT_TEST_KEEPS="")
+    assert await worker.code() == 2
+    assert (worker.count("has no storage"), worker.count("jobs are kept")) == (1, 0)
+
+
+async def test_a_burst_runs_a_unique_job_that_had_to_wait_for_its_predecessor(start, tmp_path):
+    (tmp_path / "tasks.py").write_text(
+        dedent("""
+        import asyncio
+        from clusterkit import current_job, job
+
+        @job(unique_key="page")
+        async def index(page: int, is_first: bool) -> None:
+            if is_first:
+                await current_job().node.jobs.enqueue(index, page, False)
+                await asyncio.sleep(2)
+        """)
+    )
+    async with Node("shop", database=DATABASE) as node:
+        await node.jobs.submit("index", [7, True], unique_key=7)
+        assert await (await start(*WORK, "tasks", "--burst", "--database", DATABASE)).code() == 0
+        assert [info.state async for info in node.jobs.list()] == ["done", "done"]
