@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, cast
 from clusterkit.admin.arguments import checked_count, checked_text, show
 from clusterkit.admin.replies.jobs import JobOptions, JobsReply, ScheduleRow
 from clusterkit.errors import ConfigError, UnknownSchedule, UsageError
-from clusterkit.jobs.model.cron_rules import misleading_step
 from clusterkit.values.payload import encode
 
 if TYPE_CHECKING:
@@ -46,21 +45,18 @@ async def answer_schedules(jobs: "JobQueue", command: str, options: JobOptions, 
 
     # Change the saved schedule. If there is none, save a new one, provided that it has a job and a timing.
     changes = _with_json_arguments(changes)
-    unfit = None
+    warning = None
     try:
         info = await jobs.change_schedule(name, **changes)
     except UnknownSchedule, UsageError:
         if "job" not in changes or not changes.keys() & {"expression", "every"}:
             raise
         info = await jobs.save_schedule(name, **changes)
-        unfit = _problem_with_arguments(jobs, changes)
+        warning = _problem_with_arguments(jobs, changes)
 
-    # The reply has room for one warning. That a member's code overrides the saved schedule matters most.
-    warning = unfit or (misleading_step(info.expression) if "expression" in changes else None)
+    # The reply has room for one warning.
     if "job" in changes and not any(info.job in worker.jobs for worker in (await jobs._workers()).values()):  # noqa: SLF001
         warning = warning or f"no running worker has a job named {info.job!r}"
-    if info.members:
-        warning = f"it applies only when no running member declares that name, as {info.members[0]} does"
     return {"schedules": [_fields(info)], "warning": warning}
 
 

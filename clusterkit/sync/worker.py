@@ -17,6 +17,7 @@ from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.jobs.model.django_tasks import PREFIX
 from clusterkit.jobs.model.queues import DEFAULT, UNSTATED, check_queue, takes
 from clusterkit.node import Node
+from clusterkit.store.named_storage import check_job_storage
 from clusterkit.sync import cluster
 from clusterkit.sync.reloading import Reloader
 from clusterkit.sync.shared import SharedNode
@@ -78,6 +79,7 @@ def run_worker(  # noqa: PLR0913 - keyword options
         node.telemetry.attach("clusterkit.job.stop", report)
         if reloader is not None:
             reloader.running(node.kernel.config.job_drain_limit + node.kernel.config.drain_timeout)
+        check_job_storage(node)  # before the lines that say where the jobs are kept
         for line in _describe(node, declared):
             output.say(line)
         await node.jobs.declare(declared)

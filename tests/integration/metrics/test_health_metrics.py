@@ -66,7 +66,7 @@ async def overrun() -> None:
     await asyncio.Event().wait()
 
 
-async def test_a_held_up_schedule_is_listed_and_does_not_fail_a_strict_status(tmp_path, monkeypatch):
+async def test_a_held_up_schedule_is_listed_and_fails_a_strict_status(tmp_path, monkeypatch):
     isolate_group(tmp_path, monkeypatch)
     monkeypatch.setattr("clusterkit.jobs.dispatch.schedules._HELD_UP", 0.0)
     monkeypatch.setattr("clusterkit.jobs.dispatch.schedules._HELD_UP_CHECK", 0.0)
@@ -77,7 +77,7 @@ async def test_a_held_up_schedule_is_listed_and_does_not_fail_a_strict_status(tm
         status = await look(node)
         [[problem]] = [row["problems"] for row in status["rows"] if row["name"] == "jobs"]
         assert "overrun" in problem["why"]
-        assert (status["well"], status["attention"]) == (True, [])
+        assert (status["well"], status["attention"]) == (True, ["jobs"])
         assert gauge(node, "jobs_paused") == [0]
         await node.jobs.pause(overrun)
         await eventually(lambda: gauge(node, "jobs_paused") == [1])
