@@ -18,25 +18,18 @@ NOT_STATE_HINT = "if it is not state, begin its name with _"
 _DATA_MODULES = ("builtins.", "collections.", "datetime.", "decimal.", "fractions.", "clusterkit.clocks.")
 
 
-def fill_fields(actor: Any) -> dict[str, Any]:
+def fill_fields(actor: Any) -> None:
     """Give an empty value to each annotated field that has no value. Class attributes stay shared, as in any class.
 
-    Return the names and values of the filled fields that had not been filled in any earlier instance of the class. The
-    fields of an actor by key are already set when this function is called.
+    The fields of an actor by key are already set when this function is called.
     """
-    cls, first = type(actor), {}
+    cls = type(actor)
     if (empty := vars(cls).get("_clusterkit_empty_fields")) is None:
         defaults = {} if hasattr(cls, "__getattr__") else plain_defaults(cls, ["key"])
-        cls._clusterkit_filled_fields = set()
         empty = cls._clusterkit_empty_fields = [item for item in defaults.items() if not hasattr(cls, item[0])]
     for name, make in empty:
         if not hasattr(actor, name):
-            value = make()
-            object.__setattr__(actor, name, value)
-            if name not in cls._clusterkit_filled_fields:
-                cls._clusterkit_filled_fields.add(name)
-                first[name] = value
-    return first
+            object.__setattr__(actor, name, make())
 
 
 def plain_defaults(cls: type, reserved: Collection[str]) -> dict[str, Callable[[], Any]]:

@@ -129,6 +129,7 @@ class ClosingActors:
     async def drain_program(self, deadline: float) -> None:
         """Drain and stop the actors that the program has started, when the node closes normally."""
         await settle(self._of_program, deadline, self.backlog.time_to_settle)
+        self._plan.has_last_work = any(one.has_work or one.has_terminate for one in in_stop_order(self._of_program()))
         overtime, tasks = stop_policy.overtime_of_node(self._timeout), Tasks("stop")
         tasks.spawn(self._cut_backlog(deadline - self.backlog.worked, overtime), "backlog")
         try:

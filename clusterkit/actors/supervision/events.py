@@ -94,6 +94,7 @@ class ChildEnded:
     key: Key
     run: int
     reason: str
+    is_counted: bool = True  # whether a restart counts towards the intensity
 
 
 @dataclass(frozen=True, slots=True)

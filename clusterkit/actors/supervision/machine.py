@@ -252,7 +252,7 @@ class Supervision:
         if child is None or child.state is not ChildState.ENDED:
             return  # handled already: it was awaited, or restarted with others
         if child.spec.restarts_after(event.reason):
-            yield from self._restart(child)
+            yield from self._restart(child, is_counted=event.is_counted)
             return
         self._retire(child)
         if child.spec.significant and self._is_last():
@@ -320,10 +320,10 @@ class Supervision:
                 return
         self._effects.append(FinishInit())
 
-    def _restart(self, child: _Child) -> _Work:
+    def _restart(self, child: _Child, *, is_counted: bool = True) -> _Work:
         if child.backoff is not None:
             yield from self._restart_later(child)
-        elif self._may_restart():
+        elif not is_counted or self._may_restart():
             self._effects.append(ReportRestart(child.spec.key, child.reason, len(self._restarts)))
             group = yield from self._stop_group(child)
             yield from self._start_group(group)

@@ -4,34 +4,40 @@ import asyncio
 import io
 from contextlib import asynccontextmanager
 
-from clusterkit import GenServer, cast, web
+from clusterkit import GenServer, call, cast, web
 from tests.conftest import COOKIE
 
 
-async def test_an_actors_own_client_outlasts_the_client_of_the_lifespan():
-    shared, closed = io.StringIO(), []
+async def test_accepted_work_has_the_client_of_the_lifespan_and_the_lifespan_still_has_its_actors():
+    client = io.StringIO()
 
     class Mailer(GenServer):
-        async def init(self):
-            self.client = io.StringIO()
+        sent = 0
 
         @cast
         async def mail(self) -> None:
+            await asyncio.sleep(0.01)
+            self.create_task(self.deliver())
+
+        async def deliver(self):
             with self.node.delay_close():
                 await self.node.wait_closing()
-                closed.append((shared.closed, self.client.closed))
+                await asyncio.sleep(0.05)
+                self.sent += client.write("x")
 
-        async def terminate(self, reason):
-            self.client.close()
+        @call
+        async def count(self) -> int:
+            return self.sent
 
     @asynccontextmanager
     async def resources(app):
-        with shared:
+        with client:
             yield
+        counts.append(await mailer.call(Mailer.count))
 
+    counts = []
     async with web.lifespan("a@127.0.0.1:0", cookie=COOKIE, app_lifespan=resources)(object()) as state:
         mailer = await state["node"].start(Mailer())
         for _ in range(10):
             await mailer.cast(Mailer.mail)
-            await asyncio.sleep(0)
-    assert closed == [(True, False)] * 10
+    assert counts == [10]

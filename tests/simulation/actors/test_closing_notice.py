@@ -39,6 +39,11 @@ class Model(GenServer):
             await asyncio.Event().wait()
 
     @call
+    async def plain_answer(self, count, pause):
+        for word in range(count):
+            yield await asyncio.sleep(pause, word)
+
+    @call
     async def count(self):
         return self.answers
 
@@ -107,15 +112,70 @@ async def test_a_reader_gets_the_last_items_and_the_end(by_key, count, writing, 
     assert caplog.text == ""
 
 
-async def test_a_stream_delays_nothing_after_its_block_or_after_its_reader_has_left():
+async def test_a_stream_delays_nothing_after_its_end_or_after_its_reader_has_left():
     async with SimCluster(1) as sim:
         model = await sim["a"].start(Model())
-        endless = await begun(read(model.stream(Model.answer, 3, 0.1, then_waits=True)))
+        await read(model.stream(Model.answer, 3, 0.1))
         async with model.stream(Model.answer, 1_000, 0):
             await asyncio.sleep(0.01)
         assert await timed(sim.stop("a")) < 0.2
+
+
+async def test_an_endless_stream_is_cut_off_and_costs_neither_a_hand_over_nor_a_terminate_its_time(caplog):
+    log = []
+
+    class Saving(Model):
+        async def terminate(self, reason):
+            log.append(await asyncio.sleep(9.5, "saved"))
+
+    async def hand_over():
+        log.append(await asyncio.sleep(9.5, "handed over"))
+
+    async with SimCluster(2) as sim:
+        model = await sim["b"].start(Saving())
+        sim["b"].ring.before_leave(hand_over)
+        endless = await begun(read(model.with_(timeout=60).stream(Model.answer, 3, 0.1, then_waits=True)))
+        await sim.stop("b")
         with pytest.raises(ServerDown):
             await endless
+    assert (log, caplog.text) == (["handed over", "saved"], "")
+
+
+@pytest.mark.parametrize("method", ["answer", "plain_answer"])
+async def test_under_steady_traffic_a_stream_is_whole_or_refused(method, caplog):
+    async with SimCluster(2) as sim:
+        await sim["b"].start(Model(), name="model")
+        model, asked = sim["a"].ref(Model, "model", on="b"), []
+        for number in range(80):
+            asked.append(await begun(read(model.stream(method, 10, 0.2))))
+            if number == 10:
+                stop = asyncio.create_task(sim.stop("b"))
+        await stop
+        outcomes = await asyncio.gather(*asked, return_exceptions=True)
+    assert outcomes[:11] == [list(range(10))] * 11
+    assert all(outcome == list(range(10)) or outcome.executed == "no" for outcome in outcomes)
+    assert caplog.text == ""
+
+
+@pytest.mark.parametrize("where", ["block", "before_leave"])
+async def test_a_closing_node_can_let_another_member_read_its_data(where):
+    async def hand_over():
+        await asyncio.sleep(1)
+        words.extend(await read(sim["a"].ref(Model, "model", on="b").stream(Model.answer, 3, 0.1)))
+
+    async def in_block():
+        with sim["b"].delay_close():
+            await hand_over()
+
+    words = []
+    async with SimCluster(2) as sim:
+        await sim["b"].start(Model(), name="model")
+        if where == "block":
+            await begun(in_block())
+        else:
+            sim["b"].ring.before_leave(hand_over)
+        await sim.stop("b")
+    assert words == [0, 1, 2]
 
 
 async def test_the_whole_node_works_while_it_waits_for_the_handler_of_a_key():

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from clusterkit import Child, GenServer, NameInUse, Stop, Supervisor, call
+from clusterkit import CallTimeout, Child, GenServer, NameInUse, Stop, Supervisor, call, deadline
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 
@@ -125,3 +125,31 @@ def test_help_explains_every_option():
     for cls, names in options.items():
         text = pydoc.render_doc(cls)
         assert [name for name in names if not name.startswith("_") and f"``{name}``" not in text] == []
+
+
+@simulation
+async def test_the_default_timeout_of_a_request_includes_the_limits_of_the_child():
+    class Slow(Session):
+        async def terminate(self, reason):
+            self.events.append(await asyncio.sleep(100, "saved"))
+
+    async with SimCluster(1) as sim:
+        supervisor = (await sim["a"].start(Supervisor())).proxy
+        await supervisor.start_child(Child(partial(Slow, events := [], start=50), name="slow", shutdown=120))
+        await supervisor.stop_child("slow")
+        await supervisor.restart_child("slow")
+        await supervisor.stop_child("slow")
+        assert events == ["open", "saved"] * 2
+
+
+@simulation
+@pytest.mark.parametrize("limit", ["with_", "deadline", "suspended"])
+async def test_a_request_keeps_a_timeout_that_was_set_and_does_not_wait_for_a_suspended_supervisor(limit):
+    async with SimCluster(1) as sim:
+        supervisor = await sim["a"].start(Supervisor())
+        if limit == "suspended":
+            await sim["a"].suspend(supervisor)
+        ref = supervisor.with_(timeout=5) if limit == "with_" else supervisor
+        async with asyncio.timeout(6), deadline(5 if limit == "deadline" else 600):
+            with pytest.raises(CallTimeout):
+                await ref.proxy.start_child(Child(partial(Session, start=8)))

@@ -1,13 +1,15 @@
 """Errors in the tasks of an actor: inside a `TaskGroup` under ``crash_on``, and while a turn is running."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
-from clusterkit import GenServer, Stop, call, cast
+from clusterkit import CallTimeout, Child, GenServer, Stop, call, cast
 from clusterkit.admin.status.warning_rows import StuckHandlers, Thresholds
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
+from tests.simulation.actors.test_overdue_stops import Tree
 
 pytestmark = pytest.mark.simulation
 
@@ -120,3 +122,52 @@ async def test_a_task_that_stops_its_actor_during_a_turn_is_no_failure(caplog):
         await sim["a"].start(Reader("read", Stop()))
         await asyncio.sleep(120)
         assert not caplog.records
+
+
+class Connection(GenServer):
+    def __init__(self, reasons):
+        self.reasons = reasons
+
+    @call
+    async def ask(self, seconds: float) -> str:
+        self.create_task(fail(OSError("reset by peer")))
+        return await asyncio.sleep(seconds, "answer")
+
+    @call(timeout=200)
+    async def export(self, seconds: float) -> str:
+        return await self.ask(seconds)
+
+    async def terminate(self, reason):
+        self.reasons.append(str(reason))
+
+
+@pytest.mark.parametrize("by_key", [False, True])
+async def test_a_call_that_waits_forever_for_a_failed_task_is_cancelled_and_its_actor_restarts(by_key, caplog):
+    class Keyed(GenServer):
+        @call
+        async def ask(self, seconds: float) -> str:
+            if seconds:
+                self.create_task(fail(OSError("reset by peer")))
+            return await asyncio.sleep(seconds, "answer")
+
+    async with SimCluster(1) as sim:
+        await sim["a"].start(Tree(Child(partial(Connection, reasons := []), name="connection")))
+        connection = sim["a"].actors(Keyed)["one"] if by_key else sim["a"].ref(Connection, "connection").proxy
+        with pytest.raises(CallTimeout):
+            await connection.ask(1e6)
+        await asyncio.sleep(60)
+        assert reasons == ["reset by peer"] * (not by_key)
+        assert caplog.text.count("crashed: OSError: reset by peer") == 1
+        assert await connection.ask(0) == "answer"
+
+
+@pytest.mark.parametrize(("method", "seconds", "timeout"), [("ask", 20, 1), ("ask", 100, 200), ("export", 100, 1)])
+async def test_a_slow_call_finishes_although_a_task_has_failed(method, seconds, timeout):
+    async with SimCluster(1) as sim:
+        connection = await sim["a"].start(Connection(reasons := []))
+        asking = asyncio.gather(connection.with_(timeout=timeout).call(method, seconds), return_exceptions=True)
+        await asyncio.sleep(seconds - 1)
+        assert reasons == []
+        await asyncio.sleep(2)
+        assert reasons == ["reset by peer"]
+        await asking

@@ -291,3 +291,76 @@ async def test_an_unfit_owner_is_refused_and_nothing_starts():
             await node.start(GenServer(), name="x", owner=running, link=True)
         assert "actor by key" in await node.actors(Device)["one"].connect()
         assert node.whereis("x") is None
+
+
+class Foreman(Part):
+    @call(timeout=60)
+    async def dismiss(self, ref, reason="normal"):
+        await asyncio.gather(self.node.stop(ref, reason))
+
+
+@pytest.mark.parametrize("how", ["ref", "name", "remote"])
+async def test_an_owner_survives_its_own_stop_of_an_actor_that_runs_out_of_time(how):
+    async with SimCluster(2) as sim:
+        sim["b"].allow_start(Part)
+        foreman = await sim["a"].start(owner := Foreman(log := [], "w"))
+        if how == "remote":
+            part = await sim["a"].start_on("b", partial(Part, [], "x"), owner=owner)
+        else:
+            part = await sim["a"].start(Part([], "x"), name="x", owner=owner)
+        await part.cast(Part.work, 600)
+        await foreman.call(Foreman.dismiss, "x" if how == "name" else part)
+        await asyncio.sleep(1)
+        assert log == []
+
+
+@pytest.mark.parametrize("traps", [False, True])
+async def test_an_owner_that_traps_exits_or_gives_a_reason_is_still_told_of_its_own_stop(traps):
+    async with SimCluster(1) as sim:
+        foreman = await sim["a"].start(owner := Foreman(log := [], "w", partial(Part, [], "x")))
+        owner.trap_exit = traps
+        await foreman.call(Foreman.dismiss, "x", "normal" if traps else "broken")
+        await asyncio.sleep(1)
+        assert log == [(owner.parts[0], "normal") if traps else "w ended"]
+
+
+@pytest.mark.parametrize("how", ["cast", "call", "task", "caught"])
+async def test_a_report_to_a_stopping_owner_costs_neither_actor_its_queue(how, caplog):
+    class Worker(Part):
+        @cast
+        async def do(self, number):
+            await self.work(0.1, str(number + 1))
+            report = foreman.call(Part.ask) if how == "call" else foreman.cast(Part.work, 0)
+            try:
+                await (self.create_task(report) if how == "task" else report)
+            except ServerDown:
+                if how != "caught":
+                    raise
+                kept.append(number)
+
+    kept = []
+    async with SimCluster(1) as sim:
+        foreman = await sim["a"].start(owner := Part(above := [], "w", partial(Worker, below := [], "x")))
+        for number in range(5):
+            await owner.parts[0].cast(Worker.do, number)
+            await foreman.cast(Part.work, 0.1, "worked")
+        await sim["a"].stop(foreman)
+    assert above == [*["w worked"] * 5, "w ended"]
+    assert below == ["x 1", "x 2", "x 3", "x 4", "x 5", "x flushed", "x ended"]
+    assert len(kept) == 5 * (how == "caught")
+    assert ("not delivered" in caplog.text) == (how != "caught")
+
+
+async def test_the_refusal_of_another_actor_still_crashes_an_owned_actor():
+    class Worker(Part):
+        @cast
+        async def do(self):
+            await asyncio.sleep(0.1)
+            raise ServerDown("other is stopping", target="other.work")
+
+    async with SimCluster(1) as sim:
+        foreman = await sim["a"].start(owner := Part([], "w", partial(Worker, [], "x")))
+        async with sim["a"].monitor(owner.parts[0]) as down:
+            await owner.parts[0].cast(Worker.do)
+            await sim["a"].stop(foreman)
+            assert (await down).reason.startswith("ServerDown")

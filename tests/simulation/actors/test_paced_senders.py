@@ -110,7 +110,7 @@ async def test_a_handler_that_waits_for_its_own_mailbox_gets_no_error():
             await self.pull()
 
     await stop_after_a_second(actor := Splitter())
-    assert (actor.rows, actor.reason) == (list(range(10)), "normal")
+    assert (actor.rows, actor.reason) == ([*range(10), *range(11, 21)], "normal")
 
 
 @pytest.mark.parametrize("in_group", [False, True])

@@ -1,6 +1,7 @@
 """Casts to an actor that is stopping or gone: from itself, from a sender that waits, from a feeder, with ``try_cast``."""
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -76,8 +77,11 @@ TO_ITSELF = {
 
 
 @pytest.mark.parametrize("how", TO_ITSELF)
-async def test_what_a_stopping_actor_sends_to_itself_is_logged_and_costs_no_backlog(how, caplog):
+async def test_what_a_stopping_actor_sends_to_itself_is_handled(how, caplog):
     class Batcher(Writer):
+        async def handle_info(self, info):
+            await self.write(info)
+
         @cast
         async def add(self, row):
             await self.write(row)
@@ -90,8 +94,51 @@ async def test_what_a_stopping_actor_sends_to_itself_is_logged_and_costs_no_back
         for row in range(10):
             await batcher.cast(Batcher.add, row)
         await sim["a"].stop(batcher)
-    assert rows == list(range(10))
-    assert "lost 9 more messages" in caplog.text
+    assert rows == [*range(10), *["late"] * 10]
+    assert not caplog.records
+
+
+@pytest.mark.parametrize("closes", [False, True])
+async def test_a_stopping_listener_stores_every_line_that_it_has_confirmed(closes):
+    class Listener(Writer):
+        async def init(self):
+            self.confirmed = []
+            self.serving = asyncio.create_task(self.serve(self.ref))
+
+        async def serve(self, ref):
+            with suppress(ServerDown):
+                for line in range(1_000):
+                    await ref.cast(Writer.write, line)
+                    self.confirmed.append(await asyncio.sleep(0.008, line))
+
+    async with SimCluster(1) as sim:
+        ref = await sim["a"].start(listener := Listener(rows := []))
+        await asyncio.sleep(0.3)
+        await (sim.stop("a") if closes else sim["a"].stop(ref))
+        await listener.serving
+    assert rows == listener.confirmed
+
+
+@pytest.mark.parametrize(("following", "steps"), [("step", 1), ("other", 2)])
+async def test_a_loop_of_casts_to_itself_does_not_keep_an_actor_from_stopping(following, steps, caplog):
+    class Poller(Writer):
+        @cast
+        async def step(self):
+            self._rows.append(await asyncio.sleep(2))
+            await self.ref.cast(following)
+
+        @cast
+        async def other(self):
+            await self.step()
+
+    async with SimCluster(1) as sim:
+        poller = await sim["a"].start(Poller(rows := []))
+        await poller.cast(Poller.step)
+        await asyncio.sleep(0.1)
+        async with sim["a"].monitor(poller) as down:
+            await sim["a"].stop(poller)
+            assert ((await down).reason, len(rows)) == ("normal", steps)
+    assert "sent it to itself" in caplog.text
 
 
 async def test_an_actor_by_key_that_casts_to_itself_while_it_moves_saves_its_change():

@@ -359,7 +359,7 @@ async def test_a_normal_stop_ends_the_stream_and_runs_finally_before_terminate(p
         with pytest.raises((CallError, UsageError)) as caught:
             await read_all(items, [])
         assert getattr(caught.value, "executed", "maybe") == "maybe"
-        assert scene.sim["b"].kernel.now() - began < 2
+        assert scene.sim["b"].kernel.now() - began < (2 if stopped == "actor" else 7)
 
 
 async def test_the_stream_ends_while_its_actor_is_still_draining():
@@ -391,7 +391,7 @@ async def test_a_generator_that_has_stopped_its_own_actor_does_not_hold_up_a_dep
         await anext(items)
         began = scene.reader.kernel.now()
         await scene.sim.stop("a")
-        assert scene.reader.kernel.now() - began < 5
+        assert scene.reader.kernel.now() - began < 7
         assert scene.model.log == ["terminate"]
         with pytest.raises(CallError):
             await read_all(items, [])
@@ -669,7 +669,7 @@ async def test_an_open_stream_keeps_its_actor_and_a_move_ends_it_with_its_change
             await sim.stop(owner)
             with pytest.raises(CallError):
                 await reading
-        assert await meters["m"].read() == seen[-1] == 7
+        assert await meters["m"].read() == seen[-1] == 9
         with pytest.raises(AttributeError, match=r"stream\(\)"):
             meters["m"].run(1)
         with pytest.raises(UsageError, match="not an async generator"):
