@@ -3,6 +3,8 @@
 ``-m long`` plays 300 seeds of the bank, 500 drawn classes, and 200 seeds of the jobs.
 """
 
+import asyncio
+
 import pytest
 
 from clusterkit import CallTimeout
@@ -10,7 +12,6 @@ from clusterkit.jobs.model import transitions
 from clusterkit.keyed import repeating
 from clusterkit.keyed.model.receipts import BEGUN, Receipts
 from clusterkit.keyed.running.receipt_gate import ReceiptGate
-from clusterkit.keyed.state.actor_state import ActorState
 from tests.simulation.keyed import receipt_law, transfer_law
 from tests.simulation.keyed.bank import a_day_at_the_bank, violations
 from tests.support import idle
@@ -89,8 +90,7 @@ FAULTS_OF_DRAWN = {  # what is replaced, and a word of the violation
     "moved receipts are not read": (Receipts, {"to_look_up": lambda *_: []}, "twice"),
     "no receipt before the answer": (Receipts, {"added": add_only_answers}, "twice"),
     "a change is noticed late": (ReceiptGate, {"_with_begun": lambda _, new: new, "fail": compare_only_now}, "twice"),
-    "a repeat revives its key": (ActorState, {"note_started": lambda _: None}, "are back"),
-    "a repeat deletes any key": (ActorState, {"is_revived": True}, "has lost"),
+    "a repeat revives its key": (ReceiptGate, {"answer_repeats": lambda _: asyncio.sleep(0)}, "are back"),
 }
 
 

@@ -1,4 +1,4 @@
-"""A repeat starts its actor. That neither brings a deleted key back, nor deletes anything that a key should keep."""
+"""A repeat neither starts the actor of a deleted key, nor deletes anything that a key should keep."""
 
 import asyncio
 from itertools import count
@@ -91,11 +91,53 @@ async def test_repeats_leave_the_key_deleted(node, cls, save):
         assert (await saved_keys(meters), await meters.alarms("m")) == ([], {})
 
 
-async def test_simultaneous_repeats_share_one_start(node):
+@pytest.mark.parametrize("is_remote", [False, True])
+async def test_a_repeat_runs_neither_init_nor_terminate(is_remote):
+    events = []
+
+    class Greeting(Meter):
+        async def init(self):
+            events.append("init")
+
+        async def terminate(self, reason):
+            events.append("terminate")
+
+    async with SimCluster(2) as sim:
+        holder = sim["a"].actors(Greeting, idle_timeout=1)
+        meters = await with_removed_key(sim["b"].actors(Greeting, hold=False) if is_remote else holder)
+        assert await meters.idempotent("remove")["m"].remove() == 5
+        await asyncio.sleep(10)
+        assert events == ["init", "terminate"]
+        assert (await meters.idempotent("new")["m"].add(1), events[2:]) == (1, ["init"])
+
+
+async def test_a_repeat_that_is_given_up_leaves_the_key_deleted():
+    async with SimCluster(2) as sim:
+        sim["a"].actors(WithAlarm, idle_timeout=1)
+        meters = await with_removed_key(sim["b"].actors(WithAlarm, hold=False))
+        for steps in range(30):
+            await asyncio.sleep(10)
+            repeat = asyncio.create_task(meters.idempotent("add")["m"].add(5))
+            await asyncio.sleep(steps / 10_000)
+            repeat.cancel()
+        await asyncio.sleep(10)
+        assert (await saved_keys(meters), sim["a"].actors.parts_of(WithAlarm).holder.running_keys) == ([], 0)
+
+
+async def test_a_repeat_starts_a_key_that_was_never_deleted(node):
+    meters = node.actors(Polling)
+    await meters.idempotent("begin")["m"].add(0)
+    await meters.kill("m")
+    await meters.idempotent("begin")["m"].add(0)
+    await asyncio.sleep(11)
+    assert await saved_keys(meters) == ["m"]
+
+
+async def test_simultaneous_repeats_start_no_actor(node):
     meters, before = await with_removed_key(node.actors(WithField)), next(serials)
     await asyncio.sleep(1)
     assert await asyncio.gather(*(meters.idempotent("add")["m"].add(5) for _ in range(20))) == [5] * 20
-    assert (next(serials), await saved_keys(meters)) == (before + 2, [])
+    assert (next(serials), await saved_keys(meters)) == (before + 1, [])
 
 
 @pytest.mark.parametrize("is_unloaded", [False, True])

@@ -20,6 +20,7 @@ DELETED = """
 lQEBxAGAgahfZGVsZXRlZAGB2XhjbHVzdGVya2l0LnJlY2VpcHRzOmxJSEVFRllBU2VveWxjMGttQ0tJaUZkNFVIS1ZBY1FCQThRSW1GM3Y2YjJ5NGkv
 TFFlU2VFR1BETXpQUEFOYlN5Z3FkdEFhUmtzOEExdExLQ3AyMEJzOEExdExLQ3AyMEJnQUGSy0JNf/l4AAAAwA==
 """
+NEVER_DELETED = DELETED.replace("ZGVsZXRlZAGB", "ZGVsZXRlZACB")  # a later form, with 0 as the mark
 MOVED_RECEIPTS = {
     "64d3d0937bd2f3044b916b9f52d79d2a": [1, b"\n", b"\xefO\xab\x85\xbcB\x01\xdd", 2767225630.1, 25122964045041546]
 }
@@ -53,3 +54,19 @@ async def test_they_answer_their_calls():
             await accounts.idempotent(("order", 1))["joe"].deposit(11)
         assert await accounts.idempotent("close")["ada"].deposit(3, closes=True) == 3
         assert [(key, await accounts[key].deposit(0)) async for key in accounts.keys()] == [("joe", 14)]  # noqa: SIM118
+
+
+@pytest.mark.stored
+@pytest.mark.parametrize(("snapshot", "starts"), [(DELETED, []), (NEVER_DELETED, ["ada"])], ids=["deleted", "blank"])
+async def test_a_repeat_starts_only_a_key_that_was_not_deleted(snapshot, starts):
+    started = []
+
+    class Watching(Account):
+        async def init(self):
+            started.append(self.key)
+
+    async with SimCluster(1) as sim:
+        await sim["a"].store.find(STATES + "Account", None, 5).put("ada", b64decode(snapshot))
+        accounts = sim["a"].actors(Watching, name="Account")
+        assert await accounts.idempotent("close")["ada"].deposit(3, closes=True) == 3
+        assert (started, [key async for key in accounts.keys()]) == (starts, [])  # noqa: SIM118
