@@ -32,8 +32,8 @@ def alarm_signal(cls: type[GenServer], tag: str) -> AlarmDue | TimerFired:
 
 def set_alarm(
     alarms: dict[str, Alarm], tag: str, when: datetime | timedelta | float, period: float | None, *, restart: bool
-) -> bool:
-    """Set an alarm, and return whether it has been replaced.
+) -> None:
+    """Set an alarm.
 
     Without ``restart``, an alarm that already repeats with the same period keeps its time. It is replaced only if
     ``when`` is a point in time that does not differ from the alarm's time by a whole number of periods.
@@ -42,17 +42,8 @@ def set_alarm(
     if period is not None and former is not None and former.period == period and not restart:
         shift = 0.0 if isinstance(when, timedelta) else remainder((former.due or former.at) - at, period)
         if abs(shift) < SAME_TIME:
-            return False
+            return
     alarms[tag] = Alarm(at, period)
-    return True
-
-
-def ignored_delay(cls: type[GenServer], tag: str) -> str:
-    """Return the warning for a ``delay`` that `set_alarm` has ignored."""
-    return (
-        f"the alarm {tag!r:.80} of {cls.__name__} already repeats with this period, so set_alarm keeps its next time"
-        " and ignores the delay: pass restart=True to start it again"
-    )
 
 
 def correct_alarms(alarms: dict[str, Alarm]) -> None:

@@ -28,7 +28,7 @@ class Site:
             @call
             async def plan(self, seconds: float, delay: float = 1, every: float | None = None) -> None:
                 site.seconds[self.key] = seconds
-                self.set_alarm(self.build, delay=delay, every=every)
+                self.set_alarm(self.build, delay=delay, every=every, restart=False)
 
             @call
             async def read(self) -> int:

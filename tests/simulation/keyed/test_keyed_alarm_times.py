@@ -106,7 +106,7 @@ async def test_a_repeating_alarm_comes_back_when_a_wrong_clock_is_corrected(idle
     async with actor_ring(cls, "a", idle_timeout=idle_timeout) as sim:
         devices = sim["a"].actors(cls)
         sim.skew("a", ahead)
-        await devices["ada"].set(delay=1, every=period)
+        await devices["ada"].set(delay=1, every=period, restart=False)
         await asyncio.sleep(3.2)
         sim.skew("a", 0)
         corrected = now()
@@ -124,7 +124,7 @@ async def test_the_next_owner_corrects_an_alarm_but_keeps_a_first_delay():
         fired, failing, waiting = (key_owned_by(devices, "b", prefix) for prefix in ("fired", "failing", "waiting"))
         sim.skew("b", 1_000)
         for key, delay in ((fired, 0), (failing, 0), (waiting, 100)):
-            await devices[key].set(delay=delay, every=10)
+            await devices[key].set(delay=delay, every=10, restart=False)
         await asyncio.sleep(0.5)
         await sim.stop("b")
         rung.clear()
@@ -134,23 +134,23 @@ async def test_the_next_owner_corrects_an_alarm_but_keeps_a_first_delay():
 
 
 @pytest.mark.parametrize("key", [None, "ada"])
-async def test_a_new_delay_is_ignored_with_one_warning_unless_the_alarm_is_restarted(key, caplog):
+async def test_a_handler_must_say_whether_its_delay_restarts_a_repeating_alarm(key):
     async with isolated(device_class(rung := [])(), key=key) as ref:
-        for options in ({"delay": 10}, {}, {"delay": 10, "restart": True}):
+        with pytest.raises(ConfigError, match=r"delay=10 .* restart=True .* restart=False"):
+            await ref.proxy.set(every=100, delay=10)
+        for options in ({"delay": 10, "restart": False}, {}, {"delay": 10, "restart": True}):
             began = now()
             await ref.proxy.set(every=100, **options)
             await asyncio.sleep(3)
-        assert "restart=True" not in caplog.text
-        for _ in range(2):
-            await ref.proxy.set(every=100, delay=50)
+        await ref.proxy.set(every=100, delay=50, restart=False)
         await asyncio.sleep(10)
-        assert ([round(time - began) for _, time in rung], caplog.text.count("restart=True")) == ([10], 1)
+        assert [round(time - began) for _, time in rung] == [10]
         with pytest.raises(ConfigError, match="restart is 'yes'"):
             await ref.proxy.set(every=100, restart="yes")
 
 
 @pytest.mark.parametrize("key", [None, "ada"])
-async def test_init_may_set_a_repeating_alarm_again_without_a_warning(key, caplog):
+async def test_init_may_set_a_repeating_alarm_again_with_a_delay(key):
     rung = []
 
     class Ticking(device_class(rung)):
@@ -159,7 +159,7 @@ async def test_init_may_set_a_repeating_alarm_again_without_a_warning(key, caplo
 
     async with isolated(Ticking(), **({"key": key, "idle_timeout": 1} if key else {})):
         await asyncio.sleep(12)
-    assert (len(rung), "restart=True" in caplog.text) == (3, False)
+    assert len(rung) == 3
 
 
 class PassesOn(Old):
