@@ -37,17 +37,13 @@ class ActorOptions:
         self._require("hold", type(self.hold) is bool, "True or False")
         self._require("save", self.save in get_args(Save), '"before", "after" or "never"')
         self._require("factory", self.factory is None or callable(self.factory), "a function that creates an actor")
-        check_seconds("idle_timeout", self.idle_timeout)
-        check_seconds("alarm_backoff", self.alarm_backoff)
-        check_seconds("init_timeout", self.init_timeout)
-        check_seconds("terminate_timeout", self.terminate_timeout)
-        check_seconds("move_timeout", self.move_timeout, allow_zero=True)
+        for name in _DURATIONS:
+            check_seconds(name, getattr(self, name), allow_zero=name == "move_timeout")
         check_count("max_actors", self.max_actors)
         check_count("max_overdue", self.max_overdue)
-        if self.alarm_attempts is not None:
-            check_count("alarm_attempts", self.alarm_attempts)
-        if self.max_memory is not None:
-            check_count("max_memory", self.max_memory)
+        for name in ("alarm_attempts", "max_memory"):
+            if getattr(self, name) is not None:
+                check_count(name, getattr(self, name))
 
     def _require(self, name: str, is_valid: bool, wanted: str) -> None:
         if not is_valid:
