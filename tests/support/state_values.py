@@ -56,17 +56,21 @@ class Field(NamedTuple):
         return value if is_empty or self.declared != "__init__" else None  # only a blank value needs no annotation
 
 
-def generate_fields(rng: Random, *, losses: bool = False) -> list[Field]:
-    """Return one to four fields. With ``losses``, the last may hold values that no release can restore."""
+def generate_fields(rng: Random, *, losses: bool = False, refused: bool = False) -> list[Field]:
+    """Return one to four fields. With ``losses``, the last may hold values that no release can restore.
+
+    With ``refused``, those include the values that an actor refuses to save.
+    """
     fields = []
     for number in range(rng.randint(1, 4)):
         declared = rng.choice(["class", "class", "base", "__init__"])
         fields.append(Field(f"field_{number}", declared, *_any_kind(rng, 3), rng.getrandbits(32)))
     if losses:
-        kind = Kind(Any, rng.choice(_LOSSES))
+        kind = Kind(Any, rng.choice(_LOSSES if refused else _LOSSES[::2]))
         for _ in range(rng.randint(0, 2)):
             kind = rng.choice([_list, _optional, _dict_by_name, _dataclass])(rng, kind)
-        fields.append(Field("fragile", rng.choice(["class", "__init__"]), *kind, rng.getrandbits(32), may_be_lost=True))
+        declared = rng.choice(["__init__" if refused else "class", "__init__"])  # a refused default refuses its class
+        fields.append(Field("fragile", declared, *kind, rng.getrandbits(32), may_be_lost=True))
     return fields
 
 
@@ -286,7 +290,7 @@ class Basket(list):
     pass
 
 
-_LOSSES = [
+_LOSSES = [  # the second and the fourth are refused
     lambda rng: rng.choice([str, Markup])("a"),
     lambda rng: rng.choice([list, Basket])([1]),
     lambda rng: rng.choice([[[], []], [[]] * 2])[: rng.randint(1, 2)] if rng.random() < 0.3 else [{"a": 1}] * 2,

@@ -2,7 +2,8 @@
 
 A payload has no tuples, no `Counter` and no `IntEnum`, and the annotation does not always name those types.
 So a field is loaded on trial and compared with the original. The differences are its *form*, which is saved next to the
-payload. A difference that a form cannot express is a *loss*, of which the author is warned.
+payload. A difference that a form cannot express is a *loss*. It is refused if it drops data or methods. If the loaded
+value is equal, as a `float` is to numpy's, or is computed again, the program may be right, and only gets a warning.
 
 A form is ``[class, parts]``, or ``["defaultdict", parts, factory]``. ``class`` is "" if the value has the right class
 already. For an object, ``parts`` has forms by field name. For a container it is a list of ``[start, stop, form]``, so
@@ -48,8 +49,8 @@ class Comparison:
     """Compares one field with its loaded copy. ``initial`` is the value of the field in a new actor."""
 
     def __init__(self, classes: FieldClasses, initial: Any) -> None:
-        self.losses: dict[str, str] = {}
-        """A description of each loss, with the path of the first part of the field that it affects."""
+        self.losses: dict[str, tuple[str, bool]] = {}
+        """By the description of each loss: the path of the first part that it affects, and whether it is refused."""
         self._classes = classes
         self._initial = initial
         self._path: list[Any] = []
@@ -80,16 +81,19 @@ class Comparison:
             else None
         )
 
-    def _lose(self, what: str) -> None:
+    def _lose(self, what: str, *, is_refused: bool = False) -> None:
         steps = (step if type(step) is _Attribute else f"[{_shown_key(step)}]" for step in self._path)
-        self.losses.setdefault(what, "".join(steps))
+        self.losses.setdefault(what, ("".join(steps), is_refused))
 
     def _lose_class(self, value: Any, loaded: Any) -> None:
-        kind, other = type(value).__qualname__, type(loaded).__qualname__
+        text = f"is of type {type(value).__qualname__}, and will be loaded as {type(loaded).__qualname__}"
         if is_data_class(type(value)) or type(value) in _NAMES or type(value).__module__ == "numpy":
-            self._lose(f"is of type {kind}, and will be loaded as {other}: let its value and its annotation agree")
+            self._lose(f"{text}: let its value and its annotation agree")
         else:
-            self._lose(f"is of type {kind}, and will be loaded as {other}: use register_type, and annotate it")
+            self._lose(
+                f"{text}: use register_type, and annotate it",
+                is_refused=isinstance(value, (list, tuple, set, frozenset, dict)),
+            )
 
     def _class(self, value: Any, loaded: Any) -> str:
         """Return the class name for a form, or "" if the loaded value has the right class or cannot be given it."""
@@ -132,7 +136,10 @@ class Comparison:
             return _form("", runs)
         with suppress(LookupError):
             return ["defaultdict", runs, self._factory(value.default_factory)]
-        self._lose("is a defaultdict whose default_factory is not saved: use a class such as list, not a function")
+        self._lose(
+            "is a defaultdict whose default_factory is not saved: use a class such as list, not a function",
+            is_refused=True,
+        )
         return _form("", runs)
 
     def _factory(self, factory: Any) -> Any:
@@ -177,14 +184,20 @@ class Comparison:
                 if name not in vars(loaded) or not _is_rebuilt(vars(value)[name], vars(loaded)[name]):
                     self._lose(f"has a cached_property {name} that is not saved: {_CACHE_ADVICE}")
             elif not _is_rebuilt(vars(value)[name], getattr(loaded, name, self)):
-                self._lose(f"has an attribute {name} that is not saved: make it a field, or begin its name with _")
+                self._lose(
+                    f"has an attribute {name} that is not saved: make it a field, or begin its name with _",
+                    is_refused=True,
+                )
         for name, part in (getattr(value, "__pydantic_private__", None) or {}).items():
             if not _is_rebuilt(part, (loaded.__pydantic_private__ or {}).get(name, self)):
                 remedy = f"make it a field, or a cached_property named {name} if it is a cache"
-                self._lose(f"has a private attribute {name} that is not saved: {remedy}")
+                self._lose(f"has a private attribute {name} that is not saved: {remedy}", is_refused=True)
         for name in getattr(value, "__pydantic_extra__", None) or ():
             if name in type(value).__pydantic_fields__:
-                self._lose(f"has an extra value that will replace its field {name}: set that field by its alias")
+                self._lose(
+                    f"has an extra value that will replace its field {name}: set that field by its alias",
+                    is_refused=True,
+                )
 
     def _moment(self, value: datetime | time, loaded: datetime | time) -> Form:
         zone = value.tzinfo

@@ -2,7 +2,7 @@
 
 The *fields* are the attributes that the class annotates or ``__init__`` gives a blank value, unless their names begin
 with ``_`` or they are marked `ClassVar` or `Final`. `clusterkit.keyed.fields.declarations` refuses other attributes.
-Saving an actor and loading it again changes nothing in its fields. Where that is impossible, there is a warning that
+Saving an actor and loading it again changes nothing in its fields. Where that is impossible, an error or a warning
 names the field. `clusterkit.keyed.fields.packing` saves them, and `clusterkit.keyed.fields.restoring` loads them.
 """
 
@@ -50,6 +50,8 @@ class Schema:
     >>> schema.new().items, schema.pack(schema.new(), {}) == schema.pack_defaults()
     ({}, True)
     """
+
+    _is_strict = False  # the argument of the running `pack`
 
     def __init__(self, cls: type, factory: Callable[[], Any], reserved: Collection[str] = ()) -> None:
         sample, hints = _create(cls, factory), class_hints(cls)
@@ -149,12 +151,12 @@ class Schema:
 
     def take_warnings(self) -> list[str]:
         """Return the warnings for the author of the class. Each cause is reported only once."""
-        warnings = self._warnings
-        if warnings:
-            self._warnings = []
+        warnings, self._warnings = self._warnings, []
         return warnings
 
-    def _warn(self, cause: str, text: str) -> None:
+    def _warn(self, cause: str, text: str, *, is_refused: bool = False) -> None:
+        if is_refused and self._is_strict:
+            raise UnsupportedPayload(text)
         if self._limit.allows(cause):
             self._warnings.append(text)
 
@@ -169,22 +171,34 @@ class Schema:
         declarations.refuse_aliases(self._sample, set(self._names) - self._defaults.keys(), self._factory)
         try:
             self._packer.check_defaults()
-            return self.pack(self._sample, {})
+            return self.pack(self._sample, {}, is_strict=True)
         except UnsupportedPayload as error:
             raise ConfigError(f"{self.cls.__name__} cannot be saved: {error}; {NOT_STATE_HINT}") from error
 
-    def pack(self, actor: Any, unknown: Mapping[str, Any], last: bytes = b"", *, maximum: int | None = None) -> bytes:
+    def pack(
+        self,
+        actor: Any,
+        unknown: Mapping[str, Any],
+        last: bytes = b"",
+        *,
+        maximum: int | None = None,
+        is_strict: bool = False,
+    ) -> bytes:
         """Pack the fields of an actor, and the ``unknown`` ones that `restore` returned. Raises `UnsupportedPayload`.
 
         This runs after each message. It is much quicker if the fields are the same as in the ``last`` result. Far
         above a ``maximum``, it may raise `MessageTooLarge` instead. The caller must still check the size of the result.
+
+        With ``is_strict``, a value is refused if the actor would work differently once it has been loaded again.
         """
+        self._is_strict = is_strict
         values = {name: getattr(actor, name) for name in self._names}
         refuse_far_too_large(values, last, maximum or LARGEST)
         return self._packer.pack(values, unknown, last)
 
     def load(self, actor: Any, packed: bytes, types: Mapping[str, int]) -> Loaded:
         """Restore an actor's saved fields, and return what is needed to save it again. Raises as `restore` does."""
+        self._is_strict = False  # whatever was saved must open
         unknown = self.restore(actor, packed, types)
         values = {name: getattr(actor, name) for name in self._names}
         fields = self._packer.pack(values, unknown, packed, is_loaded=unknown.is_exact)

@@ -80,7 +80,7 @@ def move_classes(fields: list[Any], seed: int) -> None:
 
 def check(seed: int) -> list[str]:
     rng = Random(seed)
-    fields = generate_fields(rng, losses=seed % 3 == 0)
+    fields = generate_fields(rng, losses=seed % 3 == 0, refused=True)
     cls = actor_class(fields)
     running, warnings, found = Running(cls), [], []
     for step in range(8):
@@ -132,7 +132,7 @@ FAULTS = {
     "a change of only the forms is not written": (saved_values, "forms_of", lambda _: {}),
     "every container is regular": (survey.Survey, "look_at_default_items", survey.Survey.look_at_items),
     "shared objects are not noticed": (survey.Survey, "_unseen", lambda _, values: values),
-    "losses are not reported": (forms.Comparison, "_lose", lambda *_: None),
+    "losses are not reported": (forms.Comparison, "_lose", lambda *_, **__: None),
     "a move counts as a change": (restoring, "is_moved", lambda *_: False),
 }
 

@@ -1,9 +1,11 @@
 """A mistake in declaring the state of an actor by key is an error, and leaves the saved state as it was."""
 
 import asyncio
+from collections import defaultdict
 from typing import Any
 
 import pytest
+from pydantic import BaseModel
 
 from clusterkit import ConfigError, GenServer, NotSaved, call
 from clusterkit.admin.keyed import describe_state
@@ -120,3 +122,107 @@ async def test_an_attribute_that_terminate_sets_does_not_cost_its_changes():
     async with SimCluster(1) as sim:
         await sim["a"].actors(Closing, name="Room", idle_timeout=1)["lobby"].say("one")
         assert await saved_by(sim["a"]) == {"messages": ["one", "closed"]}
+
+
+# -- values that would not survive a save
+
+
+class Guest(BaseModel):
+    _visits: int = 0
+
+
+class Settings(dict):
+    pass
+
+
+class Html(str):
+    __slots__ = ()
+
+
+class Hall(Room):
+    other: Any = None
+    guest: Guest = Guest()
+
+    @call
+    async def change(self, how: str) -> None:
+        self.messages.append(how)
+        if how == "private":
+            self.guest._visits += 1
+        else:
+            values = {"shared": self.messages, "subclass": Settings(), "factory": defaultdict(lambda: 5)}
+            self.other = (values | {"twice": [[1]] * 2, "equal": Html("a")})[how]
+
+    @call
+    async def hand_over(self) -> None:
+        self.other = self.messages
+        await asyncio.sleep(1)
+        self.messages = []
+
+    @call(concurrent=True)
+    async def count(self) -> int:
+        return len(self.messages)
+
+
+@pytest.mark.parametrize("save", ["before", "after"])
+@pytest.mark.parametrize(
+    ("how", "words"),
+    [
+        ("shared", "Hall.other holds the same list as Hall.messages"),
+        ("private", "Hall.guest has a private attribute _visits"),
+        ("subclass", "Hall.other is of type Settings"),
+        ("factory", "Hall.other is a defaultdict"),
+    ],
+)
+async def test_a_value_that_would_not_survive_a_save_is_refused(how, words, save):
+    async with SimCluster(1) as sim:
+        hall = sim["a"].actors(Hall, save=save)["lobby"]
+        await hall.say("hello")
+        with pytest.raises(NotSaved, match=words):
+            await hall.change(how)
+        assert await hall.say("again") == ["hello", "again"]
+
+
+@pytest.mark.parametrize("how", ["twice", "equal"])
+async def test_a_value_that_is_loaded_as_an_equal_one_is_saved_with_a_warning(how, caplog):
+    async with SimCluster(1) as sim:
+        await sim["a"].actors(Hall)["lobby"].change(how)
+    assert "Hall.other" in caplog.text
+
+
+async def test_a_concurrent_call_does_not_fail_for_a_list_that_is_briefly_in_two_fields():
+    async with SimCluster(1) as sim:
+        hall = sim["a"].actors(Hall)["lobby"]
+        await hall.say("hello")
+        assert await asyncio.gather(hall.hand_over(), hall.count()) == [None, 1]
+
+
+async def test_a_saved_state_opens_although_its_class_loses_a_private_attribute():
+    class Stamped(BaseModel):
+        _serial: int = 0
+
+    serials = iter(range(1, 100))
+
+    def hall_with(guest):
+        return type("Hall", (Room,), {"__annotations__": {"guests": list[guest]}})
+
+    class Later(BaseModel):
+        _serial: int = 0
+
+        def model_post_init(self, _):
+            self._serial = next(serials)
+
+    class Inviting(hall_with(Stamped)):
+        @call
+        async def invite(self) -> None:
+            self.guests.append(Stamped())
+
+    class Counting(hall_with(Later)):
+        @call
+        async def count(self) -> int:
+            return len(self.guests)
+
+    Later.__name__, Later.__qualname__ = Stamped.__name__, Stamped.__qualname__
+    async with SimCluster(2) as sim:
+        await sim["a"].actors(Inviting, name="Hall")["lobby"].invite()
+        await sim.stop("a")
+        assert await sim["b"].actors(Counting, name="Hall")["lobby"].count() == 1

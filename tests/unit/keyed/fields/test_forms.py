@@ -127,7 +127,7 @@ def classes() -> FieldClasses:
 def test_another_value_is_reported_with_its_path() -> None:
     comparison = Comparison(classes(), None)
     assert comparison.form([0, ["a"]], [0, ["b"]]) is None
-    assert comparison.losses == {"will be loaded with another value": "[1][0]"}
+    assert comparison.losses == {"will be loaded with another value": ("[1][0]", False)}
 
 
 @pytest.mark.parametrize(
