@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Iterator
 
 from clusterkit.core.contexts import contextmanager
-from clusterkit.core.identity import NodeId
+from clusterkit.core.identity import NodeId, is_loopback
 from clusterkit.gossip.discovery import GroupContacts
 from clusterkit.gossip.formation import (
     SeedReport,
@@ -86,7 +86,7 @@ class Evidence:
         if (expected := self._kernel.config.expected_machines) is not None:
             missing = missing_machines(self._count_machines(), expected, seeds)
         else:
-            missing = missing_seeds(seeds)
+            missing = missing_seeds(seeds, trusts_refusals=self._trusts_refusals())
         if not missing:
             return ""
         return shared_address(self._live_nodes()) or missing
@@ -149,6 +149,14 @@ class Evidence:
         is_new = now() < self._entered_at + REVIEW_AFTER
         is_dialled = self._dialer().table.is_seed or (self.may_be_known and self._group() is None)
         return is_new and is_dialled and self._count_machines() == 1
+
+    def _trusts_refusals(self) -> bool:
+        """Return whether a seed that refuses connections is stopped, and not merely behind an unpublished port.
+
+        Machines whose ports are not published all stay alone. On loopback, only ``listen`` can hide a port.
+        """
+        me, listening = self._kernel.id, self._kernel.links.acceptor.own_address
+        return self._count_machines() > 1 or (is_loopback(me.host) and listening == (me.host, me.port))
 
     def _count_machines(self) -> int:
         # On loopback each port counts as a machine, but a child's port must not (rule 2 for children).

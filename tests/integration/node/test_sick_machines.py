@@ -4,7 +4,6 @@ import asyncio
 import logging
 import shutil
 from contextlib import AsyncExitStack, ExitStack
-from types import SimpleNamespace
 
 import pytest
 
@@ -12,7 +11,6 @@ from clusterkit import LocalStore, Node, NoQuorum, StoreError
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.group import find_node
 from clusterkit.cli.commands.status import show_status
-from clusterkit.gossip import seeds
 from clusterkit.runtime import Tasks, failed_tasks
 from clusterkit.store import exclusive_file
 from clusterkit.store.exclusive_file import Database
@@ -100,35 +98,30 @@ async def test_status_names_each_dead_task_until_its_owner_closes(start_node):
 @pytest.fixture
 def ports(tmp_path, monkeypatch):
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path))
-    monkeypatch.setattr(seeds, "REVIEW_AFTER", 0.05)
     with ExitStack() as stack:
         yield [stack.enter_context(hold_port()).getsockname()[1] for _ in range(4)]
 
 
-async def test_a_node_whose_own_address_refuses_warns_until_it_meets_a_seed(ports, caplog):
+async def test_a_node_whose_port_is_not_published_creates_no_store_until_it_meets_a_seed(ports):
     announced, inner, other, stopped = (f"127.0.0.1:{port}" for port in ports)
     async with Node(f"a@{announced}", cookie=COOKIE, config=QUICK, listen=inner) as node:
         await node.ring.join("test", [announced, other, stopped], alone=True)
-        await eventually(lambda: announced in caplog.text)
-        assert "expected_machines" in caplog.text
-        inside = SimpleNamespace(id=SimpleNamespace(port=ports[1]))
-        [problem] = row(report := await look(inside), "cluster")["problems"]
-        assert all(word in problem["what"] for word in (announced, "expected_machines"))
-        assert report["well"]
+        with pytest.raises(NoQuorum, match="port is published"):
+            await node.store("numbers").with_(timeout=0.2).increment("invoice")
         async with Node(f"b@{other}", cookie=COOKIE, config=QUICK) as second:
             await second.ring.join("test")
-            await eventually(lambda: len(node.ring.alive) == 2)
-            await eventually(lambda: not node.ring._unreachable)
+            await eventually(lambda: node.ready)
 
 
-async def test_a_first_start_that_reaches_its_own_address_is_quiet(ports, caplog):
-    own, other, *_ = (f"127.0.0.1:{port}" for port in ports)
-    async with Node(f"a@localhost:{ports[0]}", cookie=COOKIE, config=QUICK, listen=own) as node:
-        await node.ring.join("test", [own, other], alone=True)
-        await eventually(lambda: node.ring._joined.dialer._has_checked_self)
-        await eventually(lambda: all("own address" not in task.get_name() for task in asyncio.all_tasks()))
-        assert "cluster" not in states(await look(node))
-    assert [record for record in caplog.records if record.levelno >= logging.WARNING] == []
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+@pytest.mark.parametrize("is_group", [False, True])
+async def test_the_first_node_on_a_laptop_starts_alone(ports, host, is_group):
+    seeds = [f"{host}:{port}" for port in ports]
+    options = {"seeds": seeds, "listen": f"0.0.0.0:{ports[0]}"} if is_group else {}
+    async with Node("shop" if is_group else f"a@{seeds[0]}", cookie=COOKIE, config=QUICK, **options) as node:
+        if not is_group:
+            await node.ring.join("test", seeds, alone=True)
+        assert await node.store("numbers").with_(timeout=60).increment("invoice") == 1
 
 
 async def test_the_command_line_says_that_a_running_group_cannot_be_reached(ports):
@@ -136,4 +129,4 @@ async def test_the_command_line_says_that_a_running_group_cannot_be_reached(port
     async with Node("shop", cookie=COOKIE, seeds=[announced], advertise=announced, listen=inner):
         with pytest.raises(Failure) as raised:
             await find_node("shop", {"expect": None}, COOKIE.encode(), 30.0)
-    assert "expected_machines" in raised.value.hint
+    assert "port is published" in raised.value.hint

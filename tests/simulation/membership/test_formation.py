@@ -154,10 +154,26 @@ def test_a_sole_seed_that_returns_empty_is_found_before_it_creates_a_store():
 @pytest.mark.parametrize("order", ["".join(order) for order in permutations("abc")])
 def test_three_machines_start_in_any_order(order):
     async def story(machines):
-        for count, name in enumerate(order, 1):
+        await assert_waits(await machines.start(order[0], "abc"), "each port is published")
+        for count, name in enumerate(order[1:], 1):
             node = await machines.start(name, "abc")
             assert await node.store("starts").increment("all") == count
             assert node.ready
+
+    run(story)
+
+
+def test_a_seed_that_has_lost_its_disk_waits_while_the_other_seeds_are_stopped():
+    async def story(machines):
+        await assert_waits(await machines.start("a", "abc"), "clusterkit store create")
+
+    run(story)
+
+
+def test_two_of_five_seeds_start_while_the_others_are_stopped():
+    async def story(machines):
+        nodes = [await machines.start(name, "abcde") for name in "ab"]
+        assert [await node.store("starts").increment("all") for node in nodes] == [1, 2]
 
     run(story)
 
