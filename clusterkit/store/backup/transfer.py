@@ -174,6 +174,12 @@ async def import_archive(
             raise ConfigError(f"copies names {min(unknown)!r:.80}, and {name} has no such store; nothing was written")
         needs_locks = bool(contents.rows["once"] or contents.rows["fences"])
         accepted = await target.check(sorted(contents.stores), contents.largest, needs_locks=needs_locks)
+        if accepted.why_no_locks and contents.rows["once"]:
+            raise ConfigError(
+                f"{name} has {contents.rows['once']:,} records of `once`, which this node cannot keep:"
+                f" {accepted.why_no_locks}. Their jobs would run again. Give the cluster locks first, as with voters, an"
+                " etcd or a database; nothing was written"
+            )
 
         # Second pass: write it.
         try:
@@ -201,7 +207,7 @@ async def _write_all(
     conflicts: list[tuple[str, str]] = []
     locks = not accepted.why_no_locks
     async for kind, rows in blocks:
-        if kind in _MAX_ROWS and (locks or kind != "once"):
+        if kind in _MAX_ROWS:
             for some in split(rows, _MAX_ROWS[kind], accepted.block_size):
                 written = await target.write(
                     Block(kind, some), contents.header.created, keep_existing=keep_existing, locks=locks
@@ -217,7 +223,7 @@ async def _write_all(
 def _warnings(names: Counter[str], accepted: Accepted, written: Written) -> Iterator[str]:
     if accepted.why_no_locks:
         yield (
-            f"`once` records and lock tokens were not imported, because this node has no locks: {accepted.why_no_locks}."
+            f"lock tokens were not imported, because this node has no locks: {accepted.why_no_locks}."
             " If you configure locks later, import again and keep the existing keys"
         )
     if conflicts := written.conflicts:
