@@ -34,6 +34,37 @@ async def test_children_do_not_count_for_a_quorum():
         assert not any(node.ring.quorum() for node in sim.running)
 
 
+@pytest.mark.parametrize("reset", [True, False])
+async def test_a_restarted_parent_removes_the_children_that_it_has_not_replaced(reset):
+    async with Families(hold_journals) as sim:
+        await start(sim, b=0, c=3)
+        sim.end_family("c", reset=reset)
+        await asyncio.sleep(30)
+        assert len(sim["b"].ring) == 5
+        await sim.start("c")
+        await sim.start_children("c", 1)
+        await asyncio.sleep(15)
+        assert {one.name: one.state for one in sim["b"].ring.members} == dict.fromkeys(("b", "c", "c.1"), State.ALIVE)
+
+
+async def test_the_children_of_a_removed_parent_are_removed_too():
+    async with Families(hold_journals) as sim:
+        await start(sim, a=2, b=0, c=0)
+        sim.end_family("a", reset=False)
+        await asyncio.sleep(30)
+        await sim["c"].ring.remove("a")
+        await asyncio.sleep(10)
+        assert [member.name for member in sim["c"].ring.members] == ["b", "c"]
+
+
+async def test_a_parent_keeps_a_dead_child_that_it_will_replace():
+    async with Families(hold_journals) as sim:
+        await start(sim, a=1)
+        sim.kill_child("a.1")
+        await asyncio.sleep(30)
+        assert sim["a"].ring.has("a.1")
+
+
 async def test_children_are_not_the_machines_that_a_first_start_expects():
     async with Families(hold_journals, config=Config(expected_machines=2)) as sim:
         await start(sim, a=2)

@@ -180,8 +180,10 @@ def test_the_former_child_of_a_restarted_parent_is_down_also_for_that_parent(met
     mesh.kill("a")
     mesh.start("a", 11, seeds=True, meta=encode(meta))
     mesh.link("a", "b")
-    mesh.wait(5)
+    mesh.wait(4.9)
     assert [state(mesh, name, "a1") for name in "ab"] == [State.DOWN, State.DOWN]
+    mesh.wait(5)
+    assert [list(mesh[name].members) for name in "ab"] == [["a", "b"]] * 2
 
 
 def test_a_newcomer_that_learns_of_a_suspect_child_before_its_parent_does_not_show_it_as_down():
