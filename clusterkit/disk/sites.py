@@ -35,9 +35,13 @@ class Program(NamedTuple):
     Empty if there is no script file, or if the script is an installed tool that many programs use.
     """
 
+    def is_related_to(self, other: "Program") -> bool:
+        """Return whether this program and ``other`` are the same process, or one has started the other."""
+        return self.pid in (other.pid, other.parent) or self.parent == other.pid
+
     def is_foreign_to(self, other: "Program") -> str:
         """Return the evidence that this program and ``other`` belong to separate sites, or "" if there is none."""
-        if self.pid in (other.pid, other.parent) or self.parent == other.pid:
+        if self.is_related_to(other):
             return ""
         if self.is_test != other.is_test:
             return "one of the two is a test"
@@ -82,12 +86,13 @@ def judge(own: Site, running: Sequence[Site]) -> Verdict:
     """Decide whether a node may join, given the sites of the group's running nodes.
 
     Two stores are never merged. A directory without a store may be a new member, or a site that would read the real data and
-    take it along. Members may be any programs in any folders, so such a directory is refused only on evidence, and
-    never if it has the same parent folder as a running site.
+    take it along. So it joins only if it has the same parent folder as a running site, or its program is related to one.
+
+    A directory with a store is refused by running sites without one only on evidence, because they may be workers
+    that do not know their directory's store yet.
 
     >>> real = Site("1", "/srv/shop/state", Program(10, 1), ["x"])
-    >>> worker, test = Program(20, 1), Program(20, 1, is_test=True)
-    >>> [judge(Site("2", "/srv/other/state", program), [real]).is_admitted for program in (worker, test)]
+    >>> [judge(Site("2", path, Program(20, 1)), [real]).is_admitted for path in ("/srv/shop/b", "/srv/staging/state")]
     [True, False]
     """
     filled = [site for site in running if site.stores]
@@ -95,12 +100,13 @@ def judge(own: Site, running: Sequence[Site]) -> Verdict:
         return Verdict(True)
     if own.stores and filled:
         return Verdict(False, filled[0])
-    if not (running and (own.stores or filled)):
-        return Verdict(True)
-    foreign = [site for site in running if own.program.is_foreign_to(site.program)]
+    if own.stores:
+        foreign = [site for site in running if own.program.is_foreign_to(site.program)]
+    else:
+        foreign = [] if any(own.program.is_related_to(site.program) for site in running) else list(running)
     if foreign and all(Path(site.path).parent != Path(own.path).parent for site in running):
         return Verdict(False, foreign[0])
-    return Verdict(True, (filled or running)[0])
+    return Verdict(True, (filled or running)[0] if running and (own.stores or filled) else None)
 
 
 class SiteFile:

@@ -52,7 +52,8 @@ async def check_site(file: SiteFile, directory: StateDirectory) -> None:
     else:
         raise ConfigError(
             f"group {group!r} is running on this machine with the state directory {other.path}, and"
-            f" {site.program.is_foreign_to(other.program)}. With {path}, this node would share its data permanently."
+            f" {site.program.is_foreign_to(other.program) or 'the two are in different folders'}."
+            f" With {path}, this node would share its data permanently."
             f" {_APART}. If they belong together, give them the same state_dir, or directories in the same folder; a"
             " symbolic link is enough"
         )

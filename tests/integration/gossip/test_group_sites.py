@@ -74,6 +74,29 @@ async def test_a_test_with_a_new_directory_joins_only_from_the_same_folder(worke
     assert await contents(await workers.node("elsewhere/state")) == {"site": "state"}
 
 
+async def test_two_new_sites_in_different_folders_do_not_join(workers, monkeypatch):
+    run_as(monkeypatch, 2)
+    await workers.node("state")
+    run_as(monkeypatch, 3)
+    with pytest.raises(ConfigError, match="different folders"):
+        await workers.node("elsewhere/state")
+
+
+@pytest.mark.slow
+async def test_more_services_than_copies_restart_in_their_different_folders(workers, monkeypatch, tmp_path):
+    directories = [f"{name}/state" for name in "abcde"]
+    for name in "abcde":
+        (tmp_path / name).mkdir()
+    nodes = [await workers.node(directory) for directory in directories]
+    await nodes[0].store("carts").put("site", "one")
+    await wait_until_replicated(nodes[0])
+    await eventually(lambda: all(node.ring.state_directory.stores for node in nodes))
+    for pid, (node, directory) in enumerate(zip(nodes, directories, strict=True), 2):
+        await node.aclose()
+        run_as(monkeypatch, pid)
+        assert await contents(await workers.node(directory)) == {"site": "one"}
+
+
 async def test_a_site_with_a_store_does_not_join_a_new_directory_of_a_test(workers, monkeypatch):
     await (await fill(workers, "state")).aclose()
     await workers.node("elsewhere/state")
@@ -106,16 +129,19 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
-async def test_another_service_joins_from_any_folder_and_a_second_checkout_does_not(workers, tmp_path):
+async def test_a_service_in_another_folder_joins_only_through_a_link(workers, tmp_path):
     async def start(folder, text):
-        (tmp_path / folder).mkdir()
+        (tmp_path / folder).mkdir(exist_ok=True)
         (tmp_path / folder / "main.py").write_text(text)
         process = await asyncio.create_subprocess_exec(sys.executable, "main.py", cwd=tmp_path / folder, stdout=PIPE)
         workers.processes.append(process)
         return await read_line(process)
 
-    assert [await start("web", SERVICE), await start("worker", f"{SERVICE}# the worker")] == ["1", "2"]
-    assert "checkout/main.py is a copy of" in await start("checkout", SERVICE)
+    assert await start("web", SERVICE) == "1"
+    assert "in different folders" in await start("worker", f"{SERVICE}# the worker")
+    (tmp_path / "web" / "worker").symlink_to(tmp_path / "worker" / "state")
+    assert await start("worker", SERVICE.replace('"state"', repr(str(tmp_path / "web" / "worker")))) == "2"
+    assert "checkout/state" in await start("checkout", SERVICE)
 
 
 async def test_members_with_one_directory_each_join_and_restart(workers, caplog):
