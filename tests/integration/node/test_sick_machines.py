@@ -23,7 +23,9 @@ def errors_of(caplog):
     return [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR]
 
 
-async def test_writes_to_a_removed_directory_are_reported_and_a_moved_one_is_not(tmp_path, monkeypatch, caplog):
+async def test_writes_to_a_removed_directory_are_refused_and_those_to_a_moved_one_are_not(
+    tmp_path, monkeypatch, caplog
+):
     monkeypatch.setattr(exclusive_file, "_CHECK", 0.0)
     node = Node("a@127.0.0.1:0", cookie=COOKIE, config=QUICK, state_dir=tmp_path / "first" / "state")
     (tmp_path / "first").mkdir()
@@ -35,13 +37,31 @@ async def test_writes_to_a_removed_directory_are_reported_and_a_moved_one_is_not
         await asyncio.gather(*(store.increment("ada") for store in stores))
         assert (errors_of(caplog), states(await look(node))["persistence"]) == ([], "ok")
         shutil.rmtree(tmp_path / "second")
-        for number in (3, 4):
-            assert [await store.increment("ada") for store in stores] == [number] * 2
+        assert [await store.increment("ada") for store in stores] == [3, 3]
+        refused, read = await asyncio.gather(stores[0].put("ada", 4), stores[0].get("ada"), return_exceptions=True)
+        assert (type(refused), read) == (StoreError, 3)
+        assert "store export" in str(refused)
+        assert (await node.store.export(tmp_path / "rescued")).keys == 1
         of_node, of_own = errors_of(caplog)
         assert "store export" in of_node
         assert str(tmp_path / "first" / "own") in of_own
-        [problem] = row(await look(node), "persistence")["problems"]
+        [problem] = row(report := await look(node), "persistence")["problems"]
         assert "store export" in problem["command"]
+        assert not report["well"]
+
+
+async def test_a_member_whose_directory_is_removed_takes_writes_while_another_has_a_disk(tmp_path, monkeypatch):
+    monkeypatch.setattr(exclusive_file, "_CHECK", 0.0)
+    a, b = (Node(f"{name}@127.0.0.1:0", cookie=COOKIE, config=QUICK, state_dir=tmp_path / name) for name in "ab")
+    async with a, b:
+        await a.ring.join("test")
+        await b.ring.join("test", [a.id.address])
+        carts = a.store("carts").with_(timeout=60)
+        await carts.put("ada", 0)
+        shutil.rmtree(tmp_path / "a")
+        for key in "abcdefgh":
+            await carts.put(key, 1)
+        assert a.store.backend.service.member.file.is_removed
 
 
 async def test_status_names_full_disks_and_does_not_advise_giving_them_up(tmp_path, monkeypatch):
