@@ -18,6 +18,7 @@ Whoever reads such a record and finds no key in the store clears the record.
 
 **With a database,** the file only hands over what it has. The register ``moved/<ring>`` has the identity of the first
 database that asked, so that a second one, such as a fresh database for development, starts empty like its stores.
+Voters and etcd take over its `MachineRegisters.history`; see `clusterkit.locks.sharing.take_over`.
 """
 
 import logging
@@ -217,6 +218,12 @@ class MachineRegisters(OneMachine):
             return 0, {}
         [(highest,)] = self._db.execute("SELECT max(version) FROM register WHERE key BETWEEN ? AND ?", keys)
         return max(highest or 0, self._file.value("SELECT lowest FROM place")), self._lasting(*keys)
+
+    async def history(self, ring: str) -> dict[str, Versioned]:
+        """Return the registers of all locks of a ring that have rows, without their requests."""
+        versions = await self._run(lambda: self._db.execute(_VERSIONS, _range_of(ring)).fetchall())
+        lasting = await self._run(partial(self._lasting, *_range_of(ring)))
+        return {key: Versioned(version, None) for key, version in versions} | lasting
 
 
 @contextmanager

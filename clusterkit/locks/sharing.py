@@ -12,9 +12,12 @@ Every other ring takes the home's lock first, and then its own, which is the onl
 
 Before a ring's first lock, `settle` imports the finished jobs and the tokens that were recorded elsewhere: under the
 keys of other rings, and in the file of the machine. The register ``imported/<ring>`` says that this is complete.
+
+Voters and etcd do not share locks between rings. They only import the machine's file, with `take_over`.
 """
 
 from collections.abc import Awaitable, Callable
+from contextlib import aclosing
 from functools import partial
 
 from clusterkit.locks.client import LockClient
@@ -22,7 +25,7 @@ from clusterkit.locks.database import DatabaseRegisters
 from clusterkit.locks.history import AT_ONCE, remember
 from clusterkit.locks.machine_history import MachineRegisters
 from clusterkit.locks.record import LockRecord
-from clusterkit.locks.registers import HOME, Versioned, prefix_of
+from clusterkit.locks.registers import HOME, Registers, Versioned, prefix_of
 from clusterkit.locks.session import Ticket
 from clusterkit.runtime import in_batches
 
@@ -76,7 +79,22 @@ async def settle(
     return home
 
 
-async def _set_default(registers: DatabaseRegisters, key: str, value: bytes) -> bytes:
+async def take_over(
+    registers: Registers, ring: str, open_file: Callable[[], Awaitable[tuple[MachineRegisters, str]]]
+) -> None:
+    """Import a ring's finished jobs and tokens from the machine's file into voters or an etcd. It may be repeated.
+
+    A backend that had records of the ring before the first attempt imports nothing, because the file is older than
+    they are: a job may have been reset since.
+    """
+    verdict = b"keep" if await registers.keys(prefix_of(ring), 1) else b"import"
+    if await _set_default(registers, f"imported/{ring}", verdict) == b"import":
+        async with aclosing((await open_file())[0]) as file:
+            records = await file.history(ring)
+        await in_batches(AT_ONCE, (_merge(registers, key, seen) for key, seen in records.items()))
+
+
+async def _set_default(registers: Registers, key: str, value: bytes) -> bytes:
     """Give a register a value unless it has one, and return its value."""
     seen = await registers.read(key)
     while seen.value is None:
@@ -101,7 +119,7 @@ async def _import_ring(registers: DatabaseRegisters, ring: str, home: str) -> No
     await in_batches(AT_ONCE, map(copy, dict.fromkeys(await registers.names(ring) + await registers.names(home))))
 
 
-async def _merge(registers: DatabaseRegisters, key: str, other: Versioned) -> None:
+async def _merge(registers: Registers, key: str, other: Versioned) -> None:
     """Add the finished job and the highest token of an ``other`` register to the register ``key``."""
     record = LockRecord.unpack(other.value)
     await remember(registers, key, done=record.done, token=record.next_token(other.version) - 1)
