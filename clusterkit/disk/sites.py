@@ -86,7 +86,7 @@ def judge(own: Site, running: Sequence[Site]) -> Verdict:
     """Decide whether a node may join, given the sites of the group's running nodes.
 
     Two stores are never merged. A directory without a store may be a new member, or a site that would read the real data and
-    take it along. So it joins only if it has the same parent folder as a running site, or its program is related to one.
+    take it along. So it joins only with the same parent folder as a running site, or with a related program.
 
     A directory with a store is refused by running sites without one only on evidence, because they may be workers
     that do not know their directory's store yet.

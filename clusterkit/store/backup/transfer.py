@@ -177,8 +177,8 @@ async def import_archive(
         if accepted.why_no_locks and contents.rows["once"]:
             raise ConfigError(
                 f"{name} has {contents.rows['once']:,} records of `once`, which this node cannot keep:"
-                f" {accepted.why_no_locks}. Their jobs would run again. Give the cluster locks first, as with voters, an"
-                " etcd or a database; nothing was written"
+                f" {accepted.why_no_locks}. Their jobs would run again. Give the cluster locks first, as with"
+                " voters, an etcd or a database; nothing was written"
             )
 
         # Second pass: write it.
