@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from clusterkit import Config, Lagged, LinkDown, connect
+from clusterkit import Config, Lagged, LinkDown, LinkUp, connect
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
 from tests.simulation.topics.test_topic_gaps import CONFIG, GAP, unread
@@ -111,6 +111,18 @@ async def test_a_crash_on_a_healthy_link_causes_no_lagged_however_late_the_publi
         await asyncio.sleep(30)
         await (sim.start("b") if end == "restart" else sim.run("a", sim["a"].ring.remove("b")))
         assert await unread(prices) == []
+
+
+async def test_a_publisher_that_is_killed_just_after_a_reconnection_causes_a_lagged():
+    async with SimCluster(2, config=CONFIG) as sim, sim["a"].topic("prices").subscribe() as prices:
+        await sim["b"].topic("prices").publish("seen")
+        await asyncio.sleep(3)
+        reopened = asyncio.Event()
+        sim["a"].ring.on(LinkUp, lambda _: reopened.set())
+        sim.world.reset("a", "b")
+        await reopened.wait()
+        sim.crash("b", reset=True)
+        assert await unread(prices) == ["seen", *GAP]
 
 
 async def test_a_firewall_that_rejects_a_publisher_for_a_moment_excuses_no_later_silence():
