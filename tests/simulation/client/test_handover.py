@@ -382,13 +382,25 @@ async def test_waiting_messages_of_publish_nowait_do_not_fail_a_subscription():
             assert (await anext(messages)).value == 2
 
 
-async def test_a_long_outage_neither_fills_the_queue_of_publish_nowait_nor_delays_the_close(caplog):
+@pytest.mark.parametrize(("count", "kept"), [(30, range(30)), (50, [0, *range(16, 50)])])
+async def test_a_long_outage_drops_only_the_oldest_messages_for_which_the_queue_has_no_room(count, kept, caplog):
+    async with cluster(1) as (sim, client), sim["a"].topic("t").subscribe() as messages:
+        sim.partition("x", "a", reset=True)
+        for number in range(count):
+            await asyncio.sleep(1)
+            client.topic("t").publish_nowait([number, bytes(500_000)])
+        sim.heal()
+        await client.topic("t").publish(["last"], timeout=60)
+        assert [(await anext(messages)).value[0] for _ in range(messages.unread)] == [*kept, "last"]
+    assert ("15 messages of publish_nowait were dropped" in caplog.text) == (count == 50)
+
+
+async def test_a_long_outage_neither_fails_publish_nowait_nor_delays_the_close(caplog):
     async with cluster(1, Config(drain_timeout=60)) as (sim, client):
         sim.crash("a", reset=True)
         for _ in range(61):
             client.topic("t").publish_nowait(bytes(500_000))
             await asyncio.sleep(1)
-        assert "messages of publish_nowait may be lost" in caplog.text
         await asyncio.sleep(6)
         client.topic("t").publish_nowait("last")
         async with asyncio.timeout(6):
@@ -479,7 +491,7 @@ async def test_waiting_messages_of_publish_nowait_do_not_prolong_a_publication()
                 await client.topic("t").publish(2, timeout=0.2)
 
 
-async def test_a_silent_outage_does_not_fill_the_queue_of_publish_nowait(caplog):
+async def test_a_silent_outage_does_not_fail_publish_nowait(caplog):
     async with cluster(1) as (sim, client):
         sim.partition("x", "a")
         for _ in range(150):
