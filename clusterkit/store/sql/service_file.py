@@ -1,14 +1,10 @@
 """libpq's connection service file: https://www.postgresql.org/docs/current/libpq-pgservice.html."""
 
-import logging
 import os
 from collections.abc import Mapping
 from pathlib import Path
 
 from clusterkit.errors import ConfigError
-from clusterkit.system.logs import warn_once
-
-logger = logging.getLogger("clusterkit.store")
 
 _SYSTEM_FOLDERS = (
     "/etc/postgresql-common",
@@ -55,8 +51,7 @@ def _section(name: str, text: str, file: Path) -> dict[str, str] | None:
         if value:
             entries.setdefault(key, value)
         if key != key.lower() and key.lower() in {*_KNOWN, "hostaddr"}:  # using it could lead away from the data
-            text = "the key %s of the service %r in %s is not used: write %s"
-            warn_once(logger, text, key, name, file, key.lower())
+            raise ConfigError(f"the key {key} of the service {name!r} in {file} is invalid: write {key.lower()}")
     if "hostaddr" in entries:
         entries.setdefault("host", entries["hostaddr"])
     return {key: value for key, value in entries.items() if key in _KNOWN}

@@ -78,8 +78,9 @@ def test_an_unknown_service_is_refused_unless_the_url_names_the_database():
     assert settings(parse_url("postgresql:///mine?service=shpo"))["dbname"] == "mine"
 
 
-def test_a_key_in_another_letter_case_gets_a_warning_without_its_value(tmp_path, caplog):
-    (tmp_path / "own").write_text("[shop]\nHost=db.internal\nPASSWORD=secret\nKeepalives=1\n[other]\nPort=1\n")
-    assert settings(parse_url("postgresql://?service=shop"))["host"] == "elsewhere"
-    assert [record.args[0] for record in caplog.records] == ["Host", "PASSWORD"]
-    assert "secret" not in caplog.text
+def test_a_key_in_another_letter_case_is_refused_without_its_value(tmp_path):
+    (tmp_path / "own").write_text("[shop]\nhost=db.internal\nKeepalives=1\n[other]\nPASSWORD=secret\n")
+    assert settings(parse_url("postgresql://?service=shop"))["host"] == "db.internal"
+    with pytest.raises(ConfigError, match=r"PASSWORD.*write password") as raised:
+        parse_url("postgresql://?service=other")
+    assert "secret" not in str(raised.value)
