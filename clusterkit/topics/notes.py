@@ -19,6 +19,7 @@ as a killed process does, so that counts as a crash on a healthy link.
 """
 
 from collections.abc import Mapping
+from math import inf
 
 ALL = "*"  # in a note, stands for all topics; after a prefix, for all that begin with it
 _INTRODUCTION = 2.0  # seconds in which the members learn of a node that joins; a join alone must cause no `Lagged`
@@ -72,6 +73,6 @@ def owed(ages: Mapping[str, float], served: float, time: float) -> list[tuple[st
 def is_missed(time: float, subscribed_at: float, met_at: float) -> bool:
     """Return whether a subscriber gets a `Lagged` for a note of a publication at ``time``.
 
-    ``met_at`` is when the subscriber's node got its first peer.
+    ``met_at`` is when the subscriber's node got its first peer. An infinite ``time`` concerns even a node without one.
     """
-    return time >= subscribed_at and time > met_at + _INTRODUCTION
+    return time >= subscribed_at and (time == inf or time > met_at + _INTRODUCTION)

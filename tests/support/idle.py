@@ -69,9 +69,9 @@ def no_job_starts(plants: pytest.MonkeyPatch) -> None:
 def every_batch_arrives_as_a_gap(plants: pytest.MonkeyPatch) -> None:
     """Give subscribers a `Lagged` in place of each message from another node."""
 
-    def report_gaps(receiver: BatchReceiver, peer, fields: list, *_: object) -> None:
-        for place, topic in enumerate(fields[::4]):
+    def report_gaps(receiver: BatchReceiver, _node, batch, _published, answer: list, *_: object) -> None:
+        for place, topic in enumerate(batch.message_fields[::4]):
             receiver.subscriptions.put_gap(topic, 1)
-            peer.answer.append(place)
+            answer.append(place)
 
     plants.setattr(BatchReceiver, "_take_messages", report_gaps)

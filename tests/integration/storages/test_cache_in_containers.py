@@ -6,9 +6,9 @@ import pytest
 
 import clusterkit
 from clusterkit import CacheGroup, NoQuorum
-from clusterkit.cache import change_log
 from clusterkit.cache.invalidations import KEY, unpack_invalidations
-from clusterkit.store.sql import dialect
+from clusterkit.cache.peers import META
+from clusterkit.store.sql import dialect, relay
 from tests.support.nodes import eventually
 
 
@@ -41,7 +41,7 @@ async def test_an_invalidation_is_reported_as_missed_and_arrives_through_the_dat
     one, other = caches
     result = await one.invalidate("pear")
     assert (result.reached, result.missed) == ((), (other._kernel.id,))
-    assert [key async for key, _ in one._node.store(change_log.STORE).items()]
+    assert [key async for key, _ in one._node.store(META).items()]
     await until_served(other, {"pear": 12, "plum": 10, "fig": 10})
     await one.invalidate(prefix="p")
     await until_served(other, {"pear": 12, "plum": 12, "fig": 10})
@@ -55,12 +55,12 @@ async def test_a_failed_write_is_repeated_and_a_close_waits_for_it(caches, monke
     submit, failures = database.submit, [NoQuorum("the database is away")]
 
     def fail_once(operation, *arguments):
-        if operation.key.startswith(change_log.STORE) and failures:
+        if operation.key.startswith(META) and failures:
             raise failures.pop()
         return submit(operation, *arguments)
 
     monkeypatch.setattr(database, "submit", fail_once)
-    monkeypatch.setattr(change_log, "_CLOSE", 60)
+    monkeypatch.setattr(relay, "_CLOSE", 60)
     await one.invalidate("pear", timeout=0.001)
     await one.aclose()
     assert not failures
@@ -83,7 +83,7 @@ async def test_an_invalidation_does_not_wait_for_the_writes_of_later_ones(caches
     async with asyncio.TaskGroup() as tasks:
 
         def invalidate_meanwhile(operation, *arguments):
-            if operation.key.startswith(change_log.STORE):
+            if operation.key.startswith(META):
                 tasks.create_task(one.invalidate("plum"))
             return submit(operation, *arguments)
 
@@ -93,8 +93,8 @@ async def test_an_invalidation_does_not_wait_for_the_writes_of_later_ones(caches
 
 
 async def test_invalidations_that_nobody_waits_for_share_a_write_and_are_written_at_the_close(tmp_path, monkeypatch):
-    monkeypatch.setattr(change_log, "_REST", 600, raising=False)
-    monkeypatch.setattr(change_log, "_CLOSE", 60)
+    monkeypatch.setattr(relay, "_REST", 600, raising=False)
+    monkeypatch.setattr(relay, "_CLOSE", 60)
     url, keys = f"sqlite:///{tmp_path}/shop.db", [str(number) for number in range(20)]
     async with clusterkit.Node("shop", database=url) as node:
         cache = CacheGroup(node, "prices", None, owns=False)
@@ -102,17 +102,17 @@ async def test_invalidations_that_nobody_waits_for_share_a_write_and_are_written
             await cache.invalidate(key)
             await node.store("other").put(key, 1)
     async with clusterkit.Node("shop", database=url) as node:
-        writes = [unpack_invalidations(value) async for _, value in node.store(change_log.STORE).items()]
+        writes = [unpack_invalidations(value) async for _, value in node.store(META).items()]
     assert len(writes) == 2
     assert {invalidation.text for write in writes for invalidation in write} == set(keys)
 
 
 async def test_a_node_that_may_have_missed_invalidations_forgets_all_values(caches):
     one, other = caches
-    store = one._node.store(change_log.STORE)
+    store = one._node.store(META)
     await store.put("prices/1", ["c", 1, 1, KEY, "pear"])
     await until_served(other, {"pear": 12, "plum": 10})
-    async with other._node.store.backend._feeds[change_log.STORE]._reading:  # as while the node is cut off
+    async with other._node.store.backend._feeds[META]._reading:  # as while the node is cut off
         for _ in range(2):
             await store.put("other/1", 1)
         [(newest,)] = await one._node.database.query(dialect.NEWEST)

@@ -96,6 +96,6 @@ def test_a_large_message_waits_if_it_does_not_fit_beside_the_notes(size):
     outbox.add_notes((f"{number}" + "\N{SNOWMAN}" * 340, 1.0) for number in range(15))
     outbox.put(OutgoingMessage("a", bytes(size)))
     assert len(outbox.next(limit).notes) == 15
-    assert outbox.count_sent() == 0
+    assert not outbox.in_flight
     outbox.answered()
     assert len(outbox.next(limit).messages) == 1

@@ -89,7 +89,7 @@ def test_each_message_arrives_in_order_or_is_counted(actions: list[tuple[str, st
                 outbox.take_back()
         elif (batch := outbox.next()) is not None:
             assert outbox.next() is batch
-            assert outbox.count_sent() == len(batch.messages)
+            assert len(outbox.in_flight) == len(batch.messages)
             receiver.take(batch)
             was_sent = action == "send"
             if action == "answer":
