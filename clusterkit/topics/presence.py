@@ -19,7 +19,7 @@ from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.turns import note_listening
 from clusterkit.topics.interest import Subscriber
 from clusterkit.topics.presence_queue import PresenceChange, PresenceQueue
-from clusterkit.topics.subscription import LATE_PAUSE
+from clusterkit.topics.subscription import LATE_PAUSE, refuse_endless_loop
 from clusterkit.values.payload import PayloadError, decode, decode_plain, encode
 from clusterkit.values.records import serving
 from clusterkit.values.signatures import UNTYPED
@@ -191,6 +191,7 @@ class Presence:
         if self.feed.error is not None:
             raise self.feed.error
         if self._is_late:
+            refuse_endless_loop(self.feed.topic)
             await asyncio.sleep(LATE_PAUSE)
         raise StopAsyncIteration
 

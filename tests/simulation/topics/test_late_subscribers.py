@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from clusterkit import GenServer, Lagged, cast
+from clusterkit import GenServer, Lagged, UsageError, cast
 from clusterkit.client.streams import presence_of
 from clusterkit.testing import SimCluster
 
@@ -40,6 +40,37 @@ async def test_a_loop_that_reads_again_neither_freezes_its_closing_node_nor_cost
             await follower.cast(Follower.write, line)
         await sim.stop("a")
     assert done == [*range(20), "shutdown"]
+
+
+@pytest.mark.parametrize("feed", ["subscribe", "presence"])
+async def test_a_handler_that_keeps_reading_again_on_a_closing_node_gets_an_error(feed):
+    class Follower(GenServer):
+        async def read(self):
+            async with getattr(self.node.topic("prices"), feed)() as items:
+                async for _ in items:
+                    pass
+            done.append("ended")
+
+        @cast
+        async def follow(self):
+            try:
+                for _ in range(100):
+                    await self.read()
+            except UsageError:
+                done.append("refused")
+
+        @cast
+        async def read_once(self):
+            await self.read()
+
+    done = []
+    async with SimCluster(1) as sim:
+        follower = await sim["a"].start(Follower())
+        for handler in (Follower.follow, Follower.read_once, Follower.read_once):
+            await follower.cast(handler)
+        await asyncio.sleep(1)
+        await sim.stop("a")
+    assert done == ["ended", "ended", "refused", "ended", "ended"]
 
 
 async def test_a_closing_node_still_reads_history_and_gives_no_client_an_empty_list_of_subscribers():
