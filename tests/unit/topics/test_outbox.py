@@ -153,7 +153,7 @@ def test_a_subscriber_that_ends_before_it_was_sent_leaves_nothing_to_send() -> N
         outbox.change("x", number, None, subscribes=False)
     batch = outbox.next()
     assert batch is not None
-    assert batch.changes == ()
+    assert not batch.changes
 
 
 def test_a_message_larger_than_a_batch_goes_alone() -> None:
