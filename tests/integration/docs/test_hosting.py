@@ -72,8 +72,8 @@ async def test_without_a_private_network_data_and_jobs_survive_a_deploy_and_a_ki
             report = await report_when(platform, "new-web", job_id, lambda report: report["state"] == "done")
             assert report["result"] == "40 pages"
             code, output = await clusterkit_in(platform, "new-web", "status")
-            assert code == 1
-            assert re.search(r"^fail +database", output, re.MULTILINE), output
+            assert code == 0, output
+            assert re.search(r"^warn +database", output, re.MULTILINE), output
             code, output = await clusterkit_in(platform, "new-web", "jobs", "schedules")
             assert (code, "0 3 * * *" in output) == (0, True), output
             await platform.stop(worker, "new-worker")
