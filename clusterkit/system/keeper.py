@@ -7,25 +7,23 @@ Rules:
   killed immediately on `KILL_TREE`, when the lease expires, or when the worker's main process exits by itself.
 - On Linux the keeper adopts orphaned descendants, so a daemon cannot leave the tree. If the keeper itself is killed,
   the kernel kills the tree; see `arm`.
-- The worker's output goes through a pipe to the keeper, which can therefore rotate the log without losing any of it.
 - The exit code is written to a file, where the next agent finds it if the current agent is gone.
 
 The agent sends one dictionary in `marshal` format to the keeper's standard input, and reads the worker's pid from its
-standard output. The command starts after one more byte, and never if the input is closed first. The keeper's own
-errors go to the worker's log too.
+standard output. The command starts after one more byte, and never if the input is closed first. Standard error is the
+worker's log.
 
 There is one keeper for each worker, so it runs as ``python -S keeper.py`` and imports as little as possible.
 The scheduler's agent starts it, and `clusterkit.processes.nursery` uses some of its functions for its children.
 """
 
-# ruff: noqa: PTH105, PTH110, PTH123, PTH202, SIM105 - pathlib and contextlib would add to the memory of every keeper
+# ruff: noqa: PTH123, SIM105 - pathlib and contextlib would add to the memory of every keeper
 
 import errno
 import marshal
 import os
 import signal
 import sys
-from threading import Thread
 from time import monotonic  # noqa: TID251 - a program of its own, without clusterkit.runtime
 
 try:
@@ -38,7 +36,6 @@ LEASE_SIZE = 24  # bytes of the lease file: the end of the lease in monotonic se
 _STOP = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 _AWAITED = (*_STOP, KILL_TREE, signal.SIGCHLD, signal.SIGALRM)
 _INTERVAL = 0.5  # seconds between two checks of the lease and the tree
-_LAST_OUTPUT = 5.0  # seconds to wait for the end of the pipe, which a process outside the tree may keep open
 _MAX_ARMED = 100  # process groups; each takes two descriptors
 _PR_SET_CHILD_SUBREAPER = 36
 
@@ -50,17 +47,12 @@ def main() -> int:
     signal.signal(signal.SIGCHLD, lambda *_: None)  # some systems discard it if it has no handler
     signal.pthread_sigmask(signal.SIG_SETMASK, _AWAITED)
     adopt_orphans()
-    source, output = os.pipe()
-    tree = _Tree(_fork(order["command"], order["environment"], order["lease"], output))
-    os.close(output)
-    writer = Thread(target=_write_log, args=(source, *order["log"]), daemon=True)  # a slow disk must delay no kill
-    writer.start()
+    tree = _Tree(_fork(order["command"], order["environment"], order["lease"]))
     try:
         os.write(1, b"%d\n" % tree.root)
     except BrokenPipeError:
         pass  # the agent is gone, so the command will not start
     code = _supervise(tree, order["lease"], order["stop_timeout"], order["exit_file"])
-    writer.join(_LAST_OUTPUT)
     return code if code >= 0 else 128 - code
 
 
@@ -98,18 +90,6 @@ def _lease_end(descriptor: int) -> float:
         return 0.0
 
 
-def _write_log(source: int, path: str, size: int) -> None:
-    """Append all output to the log, which is renamed to ``path.1`` before it would exceed ``size`` bytes."""
-    while data := os.read(source, min(size, 1 << 16)):
-        try:
-            if os.path.exists(path) and os.path.getsize(path) + len(data) > size:
-                os.replace(path, f"{path}.1")
-            with open(path, "ab") as log:
-                log.write(data)
-        except OSError:
-            pass  # the disk is full, which must not block the worker
-
-
 def _write_code(path: str, code: int) -> None:
     try:
         with open(path, "wb") as file:
@@ -131,7 +111,7 @@ def adopt_orphans() -> None:
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
-def _fork(command: list[bytes], environment: dict[bytes, bytes], lease: int, output: int) -> int:
+def _fork(command: list[bytes], environment: dict[bytes, bytes], lease: int) -> int:
     """Create the worker's process, and return its pid once it leads a session."""
     ready, report_ready = os.pipe()
 
@@ -146,7 +126,7 @@ def _fork(command: list[bytes], environment: dict[bytes, bytes], lease: int, out
     code = 126
     try:
         os.setsid()
-        os.dup2(os.dup2(output, 1), 2)
+        os.dup2(2, 1)  # the command's output goes to the log, and not to the agent
         os.close(lease)
         os.close(report_ready)
         for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these, and the command would inherit that

@@ -72,7 +72,7 @@ def read_state(file: str) -> SavedState:
     with suppress(OSError, ValueError), open(file, encoding="utf-8") as opened:  # noqa: PTH123 - pathlib takes half of the start
         state: SavedState = json.load(opened)
         if isinstance(state, dict) and (
-            state.get("boot") == boot() or (sys.platform != "linux" and state.get("init", "") == started_at(1))
+            state.get("boot") == boot() or (sys.platform != "linux" and (state.get("init") or "") == started_at(1))
         ):
             return state
     return {}
@@ -118,7 +118,8 @@ def _look_up(pid: int) -> tuple[str | None, bool]:
         process = psutil.Process(pid)
         # On macOS, `create_time` shifts the kernel's fixed value by each step of the clock since psutil was imported.
         # psutil compares processes by the unshifted value, and has no public name for it.
-        return str(vars(process)["_ident"][1] or process.create_time()), process.status() == psutil.STATUS_ZOMBIE
+        fixed = getattr(process, "_ident", (pid, None))[1]
+        return str(fixed or process.create_time()), process.status() == psutil.STATUS_ZOMBIE
     except psutil.Error:
         return None, True
 

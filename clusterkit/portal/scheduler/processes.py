@@ -7,7 +7,7 @@ Everything that must survive the agent is in its folder:
 ``workers.json``  the pid and start time of each process, for the next agent and for `guard`
 ``lease``         when the lease expires, for each `keeper`
 ``exits/``        ``ID.code`` has the exit code of a worker, until the agent no longer needs it
-``logs/``         the output of each worker, which its `keeper` writes
+``logs/``         the output of each worker; see `rotate_logs`
 ================  ===================================================================================
 
 Rules:
@@ -273,7 +273,6 @@ class WorkerProcesses:
             "stop_timeout": float(task.stop_timeout),
             "lease": self._lease,
             "exit_file": str(self._exit_file(name).absolute()),
-            "log": (str(self._log_file(name).absolute()), LOG_SIZE),
             "packages": str(Path(psutil.__file__).parent.parent),
         }
 
@@ -412,7 +411,12 @@ def _measure_machine() -> dict[str, Any]:
 
 
 def rotate_logs(folder: Path, running: Collection[str]) -> None:
-    """Keep only the `MAX_LOGS` newest files of workers that are not running, and cut logs that no keeper rotates."""
+    """Rotate logs larger than `LOG_SIZE`. Keep only the `MAX_LOGS` newest files of workers that are not running.
+
+    A worker writes directly to its file, so that its output does not depend on a running agent. A log is therefore
+    rotated by copying its end and truncating it. A pipe would lose more: Node.js drops what does not fit into it at an
+    exit, and the long lines of several processes get mixed.
+    """
     try:
         paths = list(folder.iterdir())
     except OSError:
@@ -421,13 +425,19 @@ def rotate_logs(folder: Path, running: Collection[str]) -> None:
     for path in paths:
         with suppress(OSError):
             found = path.stat()
-            if path.name.endswith(".log") and found.st_size > LOG_SIZE:  # previous_release: direct logs
-                with path.open("r+b") as log:
-                    tail = os.pread(log.fileno(), LOG_SIZE, found.st_size - LOG_SIZE)
-                    log.truncate(0)  # first, because the disk may have no room for the copy
-                path.with_name(f"{path.name}.1").write_bytes(tail)
+            if path.name.endswith(".log") and found.st_size > LOG_SIZE:
+                _rotate(path, LOG_SIZE)
             if path.name.removesuffix(".1").removesuffix(".log") not in running:
                 others.append((found.st_mtime, path))
     for _, path in sorted(others)[:-MAX_LOGS]:
         with suppress(OSError):
             path.unlink()
+
+
+def _rotate(path: Path, size: int) -> None:
+    """Copy the last ``size`` bytes of a log to ``ID.log.1``, and empty it even if the disk has no room for the copy."""
+    with path.open("r+b") as log:
+        log.seek(-size, os.SEEK_END)
+        tail = log.read(size)
+        log.truncate(0)  # at once, because what the worker writes after the read is lost
+    path.with_name(f"{path.name}.1").write_bytes(tail)

@@ -175,28 +175,6 @@ def test_no_worker_starts_when_the_state_file_cannot_be_written(
     assert start(processes, a=Task(("sleep", "600"))) == {}
 
 
-def read_log(path: Path) -> str:
-    """Return both parts of a log, or nothing in the middle of a rotation."""
-    with suppress(FileNotFoundError):
-        return path.with_name(f"{path.name}.1").read_text() + path.read_text()
-    return ""
-
-
-def test_a_rotation_loses_no_output(opened: Callable[[], WorkerProcesses], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_PAUSE", 0.0)
-    monkeypatch.setattr(module, "LOG_SIZE", 1_000_000)
-    processes = opened()
-    start(processes, a=Task(("sh", "-c", "seq 250000; echo end > /dev/stderr")))
-    until(lambda: processes.measure() and processes.take_ended() == {"a": 0})
-    assert read_log(processes.folder / "logs" / "a.log").split() == [*map(str, range(1, 250_001)), "end"]
-
-
-def test_a_log_that_cannot_be_written_blocks_no_worker(opened: Callable[[], WorkerProcesses]) -> None:
-    processes = opened()
-    start(processes, a=Task(("sh", "-c", "rm -r logs; seq 250000"), str(processes.folder)))
-    until(lambda: processes.take_ended() == {"a": 0})
-
-
 def test_workers_are_measured_and_their_logs_stay_short(
     opened: Callable[[], WorkerProcesses], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -209,25 +187,26 @@ def test_workers_are_measured_and_their_logs_stay_short(
         (logs / f"old-{number}.log").write_text("x")
         os.utime(logs / f"old-{number}.log", (number, number))
     start(processes, a=Task(("sh", "-c", "seq 1000; sleep 600 & wait")))  # during an exec it would have no memory
-    until(lambda: read_log(logs / "a.log").endswith("\n1000\n"))
+    until(lambda: (logs / "a.log").stat().st_size > 3_000)
     loads, machine = processes.measure()
     assert loads["a"]["memory"] > 0
     assert machine["memory_total"] > machine["memory"] > 0
-    assert max((logs / name).stat().st_size for name in ("a.log", "a.log.1")) <= 100
+    assert (logs / "a.log").read_text() == ""
+    assert (logs / "a.log.1").read_text().endswith("999\n1000\n")
+    assert len((logs / "a.log.1").read_text()) == 100
     assert sorted(path.name for path in logs.iterdir()) == ["a.log", "a.log.1", "old-2.log"]
     assert processes.measure()[0]["a"]["cpu"] >= 0
 
 
-def test_every_log_that_a_worker_writes_directly_is_rotated(
-    opened: Callable[[], WorkerProcesses], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_every_log_is_rotated(opened: Callable[[], WorkerProcesses], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_PAUSE", 0.0)
     monkeypatch.setattr(module, "LOG_SIZE", 100)
     processes = opened()
-    logs = processes.folder / "logs"
-    for name in ("user.login", "a.log.1", "no-room", "ended"):
-        (logs / f"{name}.log").write_bytes(bytes(1_000))
+    logs, talker = processes.folder / "logs", Task(("sh", "-c", "seq 1000; exec sleep 600"))
+    start(processes, **{"user.login": talker, "a.log.1": talker, "no-room": talker, "ended": Task(("seq", "1000"))})
     (logs / "no-room.log.1").mkdir()  # stands for a full disk
+    until(lambda: processes.take_ended() == {"ended": 0})
+    until(lambda: all(path.stat().st_size == 3_893 for path in logs.glob("*.log")))
     processes.measure()
     assert [path.stat().st_size for path in logs.glob("*.log")] == [0] * 4
     assert [(logs / f"{name}.log.1").stat().st_size for name in ("user.login", "a.log.1", "ended")] == [100] * 3
@@ -397,6 +376,23 @@ def test_workers_are_recognized_after_a_step_of_the_clock_on_macos(
 
     file.write_text(json.dumps(json.loads(file.read_text()) | {"boot": "1", "init": "of another boot"}))
     assert read_state(str(file)) == {}
+
+    monkeypatch.setattr(guard, "started_at", lambda _: None)  # process 1 is hidden from this user
+    file.write_text(json.dumps({"boot": "1", "init": None}))
+    assert read_state(str(file)) == {}
+
+
+def test_a_psutil_without_its_private_identity_still_finds_processes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(guard, "sys", SimpleNamespace(platform="darwin"))
+    monkeypatch.setattr(psutil, "Process", lambda _: SimpleNamespace(create_time=lambda: 7.5, status=lambda: "running"))
+    assert is_running(os.getpid(), "7.5")
+
+
+def test_the_output_of_a_worker_is_a_file(opened: Callable[[], WorkerProcesses]) -> None:
+    """A pipe would mix long lines, refuse `os.fsync`, and lose the last output of Node.js."""
+    processes = opened()
+    start(processes, a=Task((sys.executable, "-c", "import os; os.fsync(1); os.fsync(2)")))
+    until(lambda: processes.take_ended() == {"a": 0})
 
 
 @pytest.mark.parametrize("version", STATE_FILES)
