@@ -1,4 +1,4 @@
-"""Bulk traffic on a narrow link starves nothing and changes no order."""
+"""Bulk traffic on a narrow link starves nothing, changes no order, and is reported if it backs the link up."""
 
 import asyncio
 from typing import ClassVar
@@ -9,7 +9,7 @@ from clusterkit import Config, GenServer, call, cast
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 from clusterkit.wire.channel import Health
-from tests.support.bulk import Files, bulk, downloads, narrow, serve_files, stream, uploads
+from tests.support.bulk import Files, bulk, casts, downloads, narrow, serve_files, stream, uploads
 
 pytestmark = pytest.mark.simulation
 
@@ -146,6 +146,53 @@ async def test_casts_during_an_outage_in_a_flood_get_the_whole_outbox():
         sim.heal()
         await asyncio.sleep(60)
         assert len(Notes.seen) == 1_400
+
+
+async def test_the_longest_message_fits_after_a_flood():
+    async with pair(message_limit=6 << 20) as sim:
+        await serve_notes(sim["b"])
+        await flood(sim["a"], "b", 1_200)
+        async with asyncio.timeout(60):  # long before half of the call's own timeout
+            await sim["a"].ref(Files, "files", on="b").with_(timeout=600).call(Files.write, bytes(5_000_000))
+
+
+async def test_pacing_fails_no_call_that_finds_room_in_time():
+    async with pair() as sim:
+        await serve_notes(sim["b"])
+        await flood(sim["a"], "b", 1_200)
+        link, files = sim["a"].kernel.links.get("b"), sim["a"].ref(Files, "files", on="b")
+        link.session.size += 4 << 20  # stands for the pieces of large values, which ignore the limit
+        await files.call(Files.read, 1)
+        link.session.size -= 4 << 20
+
+
+def backlog_warnings(caplog):
+    return [record for record in caplog.records if "backed up" in record.msg]
+
+
+async def test_a_flood_of_casts_is_reported_once_a_minute(caplog):
+    async with pair() as sim:
+        await sim["b"].start(Notes(), name="notes")
+        for seconds, expected in ((2, 0), (55, 1), (10, 2)):
+            end = now() + seconds
+            while now() < end:
+                await sim["a"].ref(Notes, "notes", on="b").cast(Notes.add, bytes(200_000))
+            assert len(backlog_warnings(caplog)) == expected
+    warning = backlog_warnings(caplog)[0]
+    assert (warning.levelname, warning.args[0]) == ("WARNING", "b")
+    assert 8 << 20 < warning.args[1] <= 16 << 20
+    assert 'Mailbox(overflow="block")' in warning.getMessage()
+
+
+async def large_calls(files):
+    await files.call(Files.write, bytes(5_000_000))
+
+
+@pytest.mark.parametrize("step", [casts, stream, downloads, large_calls])
+async def test_a_paced_transfer_is_not_reported(caplog, step):
+    async with pair() as sim, bulk(sim["a"], "b", [step]):
+        await asyncio.sleep(10)
+    assert not backlog_warnings(caplog)
 
 
 async def test_an_idle_connection_that_a_firewall_forgot_is_replaced_before_it_is_needed():

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from clusterkit.wire.crowding import Pace, must_follow
+from clusterkit.wire.crowding import Backlog, Pace, must_follow
 from clusterkit.wire.messages import Op, pack
 from clusterkit.wire.outgoing import Cast, Lane, Notice, Outgoing, Signal
 from tests.unit.wire.crowded_outbox import CrowdedOutbox, Message
@@ -94,5 +94,12 @@ def test_only_the_messages_of_programs_are_barriers():
 def test_a_flooded_outbox_settles_at_half_a_second_beside_the_bytes_under_way(rate, expected):
     pace, limit = Pace(), 16 << 20
     for step in range(1_000):
-        limit = min(16 << 20, pace.limit(step / 2, step * rate // 2, limit - 1_000_000, limit))
+        limit = min(16 << 20, pace.limit(step / 2, step * rate // 2, limit - 1_000_000, limit, 1 << 20))
     assert limit == expected
+
+
+@pytest.mark.parametrize(("queued", "first"), [([1_001], [3]), ([1_000], []), ([2_000] * 5 + [0], [])])
+def test_a_backlog_counts_only_if_it_outlasts_every_check(queued, first):
+    backlog = Backlog()
+    checks = [(step / 2, step * 1_000, queued[step % len(queued)]) for step in range(200)]
+    assert [check[0] for check in checks if backlog.check(*check)][:1] == first
