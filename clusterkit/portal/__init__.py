@@ -11,6 +11,3 @@ from clusterkit.portal.items import PortalItem as PortalItem
 from clusterkit.portal.keys import PortalKeys as PortalKeys
 from clusterkit.portal.keys import StoreKeys as StoreKeys
 from clusterkit.portal.server import Portal as Portal
-from clusterkit.system.logs import protect_loggers
-
-protect_loggers()  # a Portal or an agent may run without a node

@@ -5,13 +5,16 @@ cleaning its arguments. A message becomes one line. A traceback keeps its frames
 becomes one line. To log several lines on purpose, pass ``extra=MULTILINE``; the continuation lines are then indented.
 
 ``dictConfig`` and ``fileConfig`` disable every existing logger that they do not name, which would hide crashes and
-losses depending on the order of imports. Our loggers ignore that flag. Levels, handlers and filters apply as usual.
+losses depending on the order of imports. They cannot disable ours. The program itself still can.
+
+Importing this module sets up the loggers. `clusterkit.runtime` imports it for the rest of the package.
 
 Error trackers group records by ``record.msg``, so it stays constant, and only its arguments are replaced.
 """
 
 import logging
 import re
+import sys
 import time
 import traceback
 from collections.abc import Hashable, Mapping
@@ -51,14 +54,6 @@ def warn_once(
 def with_time(line: str) -> str:
     """Put the local time before a line."""
     return f"{time.strftime(TIME_FORMAT)} {line}"
-
-
-def protect_loggers() -> None:
-    """Install `clean_record` on all clusterkit loggers, and keep them from being disabled."""
-    for logger in (logging.getLogger(f"clusterkit.{name}".rstrip(".")) for name in LOGGERS):
-        logger.addFilter(clean_record)
-        # A subclass of its own class, which the program may have chosen with `logging.setLoggerClass`.
-        logger.__class__ = type("Logger", (type(logger),), {"disabled": property(lambda _: False, lambda *_: None)})
 
 
 def clean_record(record: logging.LogRecord) -> bool:
@@ -112,3 +107,18 @@ def _clean_traceback(parts: list[str]) -> list[str]:
             cleaned.append(_clean_line(part))
             is_note = not part.startswith("Traceback (")
     return cleaned
+
+
+def _set_disabled(logger: logging.Logger, is_disabled: bool) -> None:
+    if not is_disabled or sys._getframe(1).f_globals.get("__name__") != "logging.config":  # noqa: SLF001 - documented
+        vars(logger)["disabled"] = is_disabled
+
+
+for _logger in (logging.getLogger(f"clusterkit.{name}".rstrip(".")) for name in LOGGERS):
+    _logger.addFilter(clean_record)
+    # A subclass of its own class, which the program may have chosen with `logging.setLoggerClass`.
+    _logger.__class__ = type(
+        type(_logger).__name__,
+        (type(_logger),),
+        {"disabled": property(lambda logger: vars(logger)["disabled"], _set_disabled)},
+    )

@@ -142,5 +142,25 @@ def test_a_new_node_is_refused_while_an_old_one_runs_an_earlier_definition(tmp_p
     assert run(tmp_path, CELLS).stdout.split() == ["runs"] * 6 + ["refused"] * 2 + ["runs"] * 4
 
 
+@pytest.mark.parametrize("first", ["LocalStore", "Node", "portal"])
+def test_only_the_program_itself_disables_a_logger(tmp_path, first):
+    program = f"""
+import logging.config, pickle
+class Own(logging.Logger): ...
+logging.setLoggerClass(Own)
+early, late, store, other = map(logging.getLogger, ["clusterkit.ring", "clusterkit.jobs", "clusterkit.store", "other"])
+early.disabled = True
+from clusterkit import {first}
+late.disabled = True
+logging.config.dictConfig(dict(version=1))
+assert early.disabled and late.disabled and other.disabled and not store.disabled
+assert isinstance(store, Own) and type(other) is Own and pickle.loads(pickle.dumps(store)) is store
+late.disabled = False
+for logger in (early, late, store):
+    logger.error(logger.name)
+"""
+    assert run(tmp_path, program).stderr.split() == ["clusterkit.jobs", "clusterkit.store"]
+
+
 def test_a_cell_that_runs_again_leaves_one_member(tmp_path):
     assert run(tmp_path, NOTEBOOK, block("develop.md", "globals()")).stdout == "1\n"
