@@ -1,11 +1,13 @@
 """Bulk traffic on a narrow link starves nothing, changes no order, and is reported if it backs the link up."""
 
 import asyncio
+from contextlib import suppress
 from typing import ClassVar
 
 import pytest
 
-from clusterkit import Config, GenServer, call, cast
+from clusterkit import Config, GenServer, LockLost, call, cast
+from clusterkit.locks.session import LockSession
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 from clusterkit.wire.channel import Health
@@ -94,12 +96,38 @@ def serve_notes(node):
     return node.start(Notes(), name="notes")
 
 
-@pytest.mark.parametrize(("parts", "size"), [(300, 50_000), (800, 50_000), (30_000, 400)])
-async def test_a_flood_of_casts_costs_no_lock(parts, size, tmp_path, monkeypatch):
+@pytest.fixture
+def voters(tmp_path, monkeypatch):
     sim = SimCluster(3, app=serve_notes, conditions=narrow(8), state_dir=tmp_path)
     monkeypatch.setattr(sim, "_config", Config(voters=("a", "b", "c")))  # instead of the simulation's locks in memory
     monkeypatch.setattr(sim._locks, "attach", lambda *_: None)
-    async with sim:
+    return sim
+
+
+@pytest.mark.parametrize("way", ["release", "end of the session"])
+async def test_a_lock_is_not_freed_before_the_casts_that_were_sent_under_it(voters, way, monkeypatch):
+    sessions, begin = [], LockSession.begin
+    monkeypatch.setattr(LockSession, "begin", lambda own, tasks: sessions.append(own) or begin(own, tasks))
+
+    async def count_under_lock():
+        async with voters["b"].lock("export", timeout=60):
+            return len(Notes.seen)
+
+    async with voters as sim:
+        with suppress(LockLost):
+            async with sim["a"].lock("export", timeout=20):
+                counting = asyncio.create_task(count_under_lock())
+                await asyncio.sleep(1)
+                await asyncio.gather(*(flood(sim["a"], peer, 60) for peer in "bc"))
+                if way == "end of the session":
+                    await sessions[0].release()
+                    assert len(Notes.seen) >= 100  # a majority has answered, and the links are equally fast
+        assert await counting >= 100
+
+
+@pytest.mark.parametrize(("parts", "size"), [(300, 50_000), (800, 50_000), (30_000, 400)])
+async def test_a_flood_of_casts_costs_no_lock(voters, parts, size):
+    async with voters as sim:
         async with sim["a"].lock("export", timeout=20):
             await asyncio.gather(*(flood(sim["a"], peer, parts, size) for peer in "bc"))
             for peer in "bc":
