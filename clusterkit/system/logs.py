@@ -14,7 +14,6 @@ Error trackers group records by ``record.msg``, so it stays constant, and only i
 
 import logging
 import re
-import sys
 import time
 import traceback
 from collections.abc import Hashable, Mapping
@@ -22,6 +21,7 @@ from contextlib import suppress
 
 from clusterkit.core.text import without_controls
 from clusterkit.core.warning_limit import WarningLimit
+from clusterkit.introspection.frames import caller
 
 LOGGERS = (
     "",
@@ -110,7 +110,7 @@ def _clean_traceback(parts: list[str]) -> list[str]:
 
 
 def _set_disabled(logger: logging.Logger, is_disabled: bool) -> None:
-    if not is_disabled or sys._getframe(1).f_globals.get("__name__") != "logging.config":  # noqa: SLF001 - documented
+    if not is_disabled or getattr(caller(), "module", "") != "logging.config":
         vars(logger)["disabled"] = is_disabled
 
 

@@ -97,7 +97,7 @@ def serve_notes(node):
 
 
 @pytest.fixture
-def voters(tmp_path, monkeypatch):
+async def voters(tmp_path, monkeypatch):
     sim = SimCluster(3, app=serve_notes, conditions=narrow(8), state_dir=tmp_path)
     monkeypatch.setattr(sim, "_config", Config(voters=("a", "b", "c")))  # instead of the simulation's locks in memory
     monkeypatch.setattr(sim._locks, "attach", lambda *_: None)
