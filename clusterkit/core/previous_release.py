@@ -21,8 +21,6 @@ that reads stored data is not listed, because it stays.
     Afterwards only a peer that names no release, such as the member among the examples, needs them.
 ``detail handler``
     0.12 gives its full report on a deadlock only to a request with the handler ``detail``.
-``direct logs``
-    A worker that an agent of 0.12 has started writes directly to its log, so the agent copies and truncates that.
 ``era of views``
     0.12 drops the coverage of alarms when the first bytes of the generation change. The era can go, but
     `Coverage.era` stays as a stored field.
