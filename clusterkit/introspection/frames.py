@@ -72,9 +72,9 @@ def is_inside(frame: FrameType | None, codes: Collection[CodeType]) -> bool:
     return frame is not None
 
 
-def running_modules() -> set[str]:
-    """Return the modules that have a call on the stack of any thread."""
-    return {place.module for frame in sys._current_frames().values() for place in stack_of(frame)}
+def running_modules(*, inside: CodeType | None = None) -> set[str]:
+    """Return the modules that have a call on the stack of any thread, except for the callers of ``inside``."""
+    return {place.module for frame in sys._current_frames().values() for place in stack_of(frame, inside=inside)}
 
 
 # -- suspended code

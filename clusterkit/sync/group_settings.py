@@ -124,6 +124,12 @@ def differences(group: str, opened: dict[str, Any], wanted: dict[str, Any]) -> l
     return [key for key in keys if unlike.get(key) or getattr(old, key) != getattr(new, key)]
 
 
+@hides_variables
+def is_in_memory(group: str, settings: dict[str, Any]) -> bool:
+    """Return whether a member with these settings has neither a database nor a state directory."""
+    return (resolved := resolve_settings(group, **settings)).database is None and not resolved.state_dir
+
+
 def with_django_settings(group: str, settings: dict[str, Any]) -> dict[str, Any]:
     """Add the settings that the caches and channel layers of a Django project give to a group."""
     merged = dict(settings)

@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from types import CodeType
 from typing import Any
 
 from clusterkit.errors import UsageError
@@ -30,11 +31,14 @@ _SERVERS = (
 )
 
 
-def runs_web_server() -> bool:
-    """Return whether a well-known web server is running in this process. Importing one does not count."""
-    if runs_in_uwsgi() or hasattr(sys.modules.get("mod_wsgi"), "process_group"):
+def runs_web_server(*, inside: CodeType | None = None) -> bool:
+    """Return whether a well-known web server is running in this process. Importing one does not count.
+
+    With ``inside``, a server that has called that code does not count either.
+    """
+    if inside is None and (runs_in_uwsgi() or hasattr(sys.modules.get("mod_wsgi"), "process_group")):
         return True
-    return any(f"{module}.".startswith(_SERVERS) for module in running_modules())
+    return any(f"{module}.".startswith(_SERVERS) for module in running_modules(inside=inside))
 
 
 def check_threads() -> None:

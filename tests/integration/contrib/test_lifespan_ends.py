@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from clusterkit import Config, GenServer, Node, call, job, sync, web
+from clusterkit import Config, ConfigError, GenServer, Node, call, job, sync, web
 from clusterkit.contrib.limits import Storage
 from clusterkit.sync.groups import groups
 from tests.support.nodes import eventually
@@ -85,11 +85,30 @@ async def test_no_job_is_taken_after_the_lifespan_until_the_node_is_used(group, 
     assert await in_thread(lambda: blocking.jobs.enqueue(double, 2).result(WAIT)) == 4
 
 
-async def test_the_next_lifespan_may_have_other_settings_and_then_starts_afresh(group, blocking):
+async def test_the_next_lifespan_may_have_other_settings(group, blocking):
     for seconds in (20, 21):
         async with running(web.lifespan(group, config=Config(call_timeout=seconds))) as node:
-            assert await in_thread(blocking.store("visits").increment, "all") == 1
+            assert await in_thread(blocking.store("visits").increment, "all") == seconds - 19
             assert await in_thread(lambda: blocking.id) == node.id
+
+
+async def test_each_test_may_create_an_application_with_its_own_storage(group, blocking, tmp_path):
+    visits, counts = blocking.store("visits"), []
+    for database in ("memory", f"sqlite:///{tmp_path}/a.db", f"sqlite:///{tmp_path}/b.db"):
+        lifespan = await in_thread(web.lifespan, group, database=database)
+        await in_thread(visits.increment, "all")
+        async with running(lifespan) as node:
+            await node.store("visits").increment("all")
+        counts.append(await in_thread(visits.get, "all"))
+    assert counts == [2, 4, 2]  # only data in memory passes on
+
+
+async def test_a_member_with_a_lock_refuses_a_later_lifespan_with_other_settings(group, blocking, database):
+    _first, lock = web.lifespan(group), blocking.lock("invoice")
+    await in_thread(lock.__enter__)
+    with pytest.raises(ConfigError, match="already used without the database="):
+        await in_thread(web.lifespan, group, database=database)
+    await in_thread(lock.__exit__, None, None, None)
 
 
 async def test_a_test_with_another_local_folder_starts_afresh(group, blocking, tmp_path, monkeypatch):

@@ -85,8 +85,35 @@ print(node.jobs.enqueue(own_pid).result(60) == os.getpid())
     assert (printed, "pool" in log) == (["False", "False", "SIGTERM", "1", "True"], False)
 
 
-def test_a_pool_runs_jobs_only_if_its_function_asks_for_them():
-    assert run("in_pool(works); node.open(); in_pool(asks)") == (["False", "True"], "")
+def test_a_pool_runs_the_jobs_if_its_function_asks_for_them():
+    assert run("node.open(); in_pool(asks)") == (["True"], "")
+
+
+def test_a_pool_runs_the_jobs_with_a_warning_if_its_parent_does_not():
+    printed, log = run("in_pool(works)")
+    assert (printed, "a process of a pool runs jobs" in log) == (["True"], True)
+
+
+@pytest.mark.parametrize("method", ["spawn", "forkserver"])
+def test_a_pool_that_imports_the_jobs_with_its_task_leaves_them_to_its_parent(tmp_path, method):
+    (tmp_path / "shop.py").write_text(MODULE)
+    program = f"import shop; shop.node.open(); shop.fork = shop.multiprocessing.get_context({method!r})"
+    command = [sys.executable, "-c", f"{program}; shop.in_pool(shop.works)"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    assert done.stdout.split() == ["False"], done.stderr
+
+
+def test_the_cache_in_a_pool_works_while_no_member_runs(monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_DATABASE", "memory")
+    printed, _ = run("""
+from django.conf import settings
+settings.configure()
+from clusterkit.contrib.django import Cache
+def hits():
+    return Cache("scraper", {}).get_or_set("host", 1)
+in_pool(hits)
+""")
+    assert printed == ["1"]
 
 
 POOL = """
@@ -112,7 +139,7 @@ def write(number):
     except NodeDown as error:
         return "node.open()" in error.__notes__[0]
     except UsageError:
-        return len(node.members())
+        return node.ready and len(node.members())
 
 if __name__ == "__main__":
     context = multiprocessing.get_context(sys.argv[1])
@@ -160,6 +187,9 @@ def app(environ, respond):
     respond("200 OK", [])
     if environ["PATH_INFO"] == "/open":
         node.open()
+    if environ["PATH_INFO"] == "/pool":
+        with fork.Pool(1) as pool:
+            return [str(pool.apply(works)).encode()]
     with sync.connect("shop") as shop:
         pids = {handle.result(60) for handle in shop.jobs.enqueue_many(own_pid, [()] * 50)}
     if environ["PATH_INFO"] == "/close":
@@ -181,6 +211,7 @@ async def test_the_master_of_gunicorn_runs_jobs_only_while_no_worker_does(tmp_pa
     async with serve("gunicorn", *options, "shop:app") as server:
         assert await get(server, "/") == "master"
         await wait_for("/open", "worker")
+        assert await get(server, "/pool") == "False"
         await get(server, "/close")
         assert await get(server, "/") == "master"
         _, log = await server.stop()
