@@ -16,6 +16,7 @@ from django.core import checks
 from clusterkit.contrib.django.celery_settings import check_celery_settings
 from clusterkit.contrib.django.project import EXAMPLE
 from clusterkit.errors import ConfigError
+from clusterkit.introspection.frames import running_modules
 from clusterkit.jobs.model.queues import is_queue_name
 from clusterkit.store.sql.django_alias import folder_of_tests, is_alias
 from clusterkit.store.sql.url import is_memory, parse_url
@@ -144,7 +145,8 @@ if apps.ready:  # the package is not in INSTALLED_APPS, so Django has chosen its
     for _message in (*check_sessions(), *check_limits(), *check_paths(), *check_setting()):
         if _message.is_silenced():
             continue
-        if _message.is_serious():
+        # A server runs no checks. It imports a back end in a request, long after its start has seemed to succeed.
+        if _message.is_serious() and "django.core.checks.registry" in running_modules():
             raise ConfigError(str(_message).removeprefix("?: "))
         logger.warning("%s", _message)
 else:

@@ -193,8 +193,8 @@ async def test_delete_many_counts_the_keys_that_existed(make_cache):
     assert await cache.adelete_many(["b", "c"]) == 1
 
 
-@pytest.mark.parametrize("is_silenced", [False, True])
-def test_a_relative_path_is_refused_although_the_package_is_no_installed_application(is_silenced):
+@pytest.mark.parametrize(("is_silenced", "is_check"), [(False, True), (True, True), (False, False)])
+def test_a_relative_path_fails_the_checks_but_no_request_without_the_installed_application(is_silenced, is_check):
     program = f"""
 import django
 from django.conf import settings
@@ -202,7 +202,9 @@ cache = dict(BACKEND="clusterkit.contrib.django.Cache", LOCATION="shop", OPTIONS
 settings.configure(CACHES=dict(default=cache), SILENCED_SYSTEM_CHECKS=["clusterkit.W002"] * {is_silenced})
 django.setup()
 from django.core.cache import caches
-caches["default"]
+from django.core.management import call_command
+call_command("check") if {is_check} else caches["default"]
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert (done.returncode == 0, "ConfigError: (clusterkit.W002)" in done.stderr) == (is_silenced, not is_silenced)
+    assert bool(done.returncode) == (is_check and not is_silenced), done.stderr
+    assert ("clusterkit.W002" in done.stderr) == (not is_silenced)

@@ -70,8 +70,9 @@ def test_blocking_code_is_refused_too():
 
 
 def test_a_lifespan_cannot_name_memory_after_blocking_code_has_opened_the_node():
-    with sync.Node("shop"), pytest.raises(ConfigError, match="without the database="):
-        web.lifespan("shop", database="memory")
+    group = "never-served"  # only a group's first lifespan in a process is refused
+    with sync.Node(group), pytest.raises(ConfigError, match="without the database="):
+        web.lifespan(group, database="memory")
 
 
 @pytest.mark.parametrize("way", ["argument", "variable", "state_dir"])
