@@ -162,7 +162,7 @@ def _contents_reader(kind: type, mark: int) -> Reader | None:  # noqa: PLR0911 -
 
 
 def _private(model: Any) -> list[Any]:
-    """Summarize a model's private attributes, so that a change to one is noticed and refused.
+    """Summarize a model's private attributes, so that a change to one is noticed and warned of.
 
     They are not saved, and may hold anything.
     """

@@ -2,8 +2,8 @@
 
 A payload has no tuples, no `Counter` and no `IntEnum`, and the annotation does not always name those types.
 So a field is loaded on trial and compared with the original. The differences are its *form*, which is saved next to the
-payload. A difference that a form cannot express is a *loss*. It is refused if it drops data or methods. If the loaded
-value is equal, as a `float` is to numpy's, or is computed again, the program may be right, and only gets a warning.
+payload. A difference that a form cannot express is a *loss*. It is refused if a container would lose its class or its
+factory. Other losses only get a warning, because they may be harmless, as a cache's is, or depend on the data.
 
 A form is ``[class, parts]``, or ``["defaultdict", parts, factory]``. ``class`` is "" if the value has the right class
 already. For an object, ``parts`` has forms by field name. For a container it is a list of ``[start, stop, form]``, so
@@ -184,14 +184,11 @@ class Comparison:
                 if name not in vars(loaded) or not _is_rebuilt(vars(value)[name], vars(loaded)[name]):
                     self._lose(f"has a cached_property {name} that is not saved: {_CACHE_ADVICE}")
             elif not _is_rebuilt(vars(value)[name], getattr(loaded, name, self)):
-                self._lose(
-                    f"has an attribute {name} that is not saved: make it a field, or begin its name with _",
-                    is_refused=True,
-                )
+                self._lose(f"has an attribute {name} that is not saved: make it a field, or begin its name with _")
         for name, part in (getattr(value, "__pydantic_private__", None) or {}).items():
             if not _is_rebuilt(part, (loaded.__pydantic_private__ or {}).get(name, self)):
                 remedy = f"make it a field, or a cached_property named {name} if it is a cache"
-                self._lose(f"has a private attribute {name} that is not saved: {remedy}", is_refused=True)
+                self._lose(f"has a private attribute {name} that is not saved: {remedy}")
         for name in getattr(value, "__pydantic_extra__", None) or ():
             if name in type(value).__pydantic_fields__:
                 self._lose(

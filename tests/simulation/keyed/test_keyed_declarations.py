@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from pydantic import BaseModel
 
-from clusterkit import ConfigError, GenServer, NotSaved, call
+from clusterkit import ConfigError, GenServer, GivenUp, NotSaved, call
 from clusterkit.admin.keyed import describe_state
 from clusterkit.testing import SimCluster
 
@@ -139,6 +139,10 @@ class Html(str):
     __slots__ = ()
 
 
+class Former(Room):
+    topic: str = "none"
+
+
 class Hall(Room):
     other: Any = None
     guest: Guest = Guest()
@@ -154,9 +158,9 @@ class Hall(Room):
 
     @call
     async def hand_over(self) -> None:
-        self.other = self.messages
+        self.other = Settings()
         await asyncio.sleep(1)
-        self.messages = []
+        self.other = dict(self.other)
 
     @call(concurrent=True)
     async def count(self) -> int:
@@ -167,8 +171,6 @@ class Hall(Room):
 @pytest.mark.parametrize(
     ("how", "words"),
     [
-        ("shared", "Hall.other holds the same list as Hall.messages"),
-        ("private", "Hall.guest has a private attribute _visits"),
         ("subclass", "Hall.other is of type Settings"),
         ("factory", "Hall.other is a defaultdict"),
     ],
@@ -182,47 +184,27 @@ async def test_a_value_that_would_not_survive_a_save_is_refused(how, words, save
         assert await hall.say("again") == ["hello", "again"]
 
 
-@pytest.mark.parametrize("how", ["twice", "equal"])
-async def test_a_value_that_is_loaded_as_an_equal_one_is_saved_with_a_warning(how, caplog):
+@pytest.mark.parametrize("how", ["shared", "twice", "equal", "private"])
+async def test_a_loss_that_may_be_harmless_is_saved_with_a_warning(how, caplog):
     async with SimCluster(1) as sim:
         await sim["a"].actors(Hall)["lobby"].change(how)
-    assert "Hall.other" in caplog.text
+    assert ("Hall.guest" if how == "private" else "Hall.other") in caplog.text
 
 
-async def test_a_concurrent_call_does_not_fail_for_a_list_that_is_briefly_in_two_fields():
+async def test_a_concurrent_call_does_not_fail_for_a_temporary_value_of_another_handler():
     async with SimCluster(1) as sim:
         hall = sim["a"].actors(Hall)["lobby"]
         await hall.say("hello")
         assert await asyncio.gather(hall.hand_over(), hall.count()) == [None, 1]
 
 
-async def test_a_saved_state_opens_although_its_class_loses_a_private_attribute():
-    class Stamped(BaseModel):
-        _serial: int = 0
+async def test_a_value_from_migrate_is_refused_when_it_is_saved_and_not_when_it_is_loaded():
+    class Migrating(Hall):
+        def migrate(self, old):
+            return {"messages": old["messages"], "other": Settings()}
 
-    serials = iter(range(1, 100))
-
-    def hall_with(guest):
-        return type("Hall", (Room,), {"__annotations__": {"guests": list[guest]}})
-
-    class Later(BaseModel):
-        _serial: int = 0
-
-        def model_post_init(self, _):
-            self._serial = next(serials)
-
-    class Inviting(hall_with(Stamped)):
-        @call
-        async def invite(self) -> None:
-            self.guests.append(Stamped())
-
-    class Counting(hall_with(Later)):
-        @call
-        async def count(self) -> int:
-            return len(self.guests)
-
-    Later.__name__, Later.__qualname__ = Stamped.__name__, Stamped.__qualname__
     async with SimCluster(2) as sim:
-        await sim["a"].actors(Inviting, name="Hall")["lobby"].invite()
+        await sim["a"].actors(Former, name="Hall")["lobby"].say("hello")
         await sim.stop("a")
-        assert await sim["b"].actors(Counting, name="Hall")["lobby"].count() == 1
+        with pytest.raises(GivenUp, match="NotSaved: .* is of type Settings"):
+            await sim["b"].actors(Migrating, name="Hall")["lobby"].count()
