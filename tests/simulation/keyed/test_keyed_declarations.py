@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from pydantic import BaseModel
 
-from clusterkit import ConfigError, GenServer, GivenUp, NotSaved, call
+from clusterkit import ConfigError, GenServer, GivenUp, NotSaved, call, register_type
 from clusterkit.admin.keyed import describe_state
 from clusterkit.testing import SimCluster
 
@@ -208,3 +208,40 @@ async def test_a_value_from_migrate_is_refused_when_it_is_saved_and_not_when_it_
         await sim.stop("a")
         with pytest.raises(GivenUp, match="NotSaved: .* is of type Settings"):
             await sim["b"].actors(Migrating, name="Hall")["lobby"].count()
+
+
+async def test_a_call_does_not_fail_for_a_temporary_value_of_a_task():
+    class Working(Hall):
+        async def init(self):
+            self.create_task(self.hand_over())
+
+    async with SimCluster(1) as sim:
+        hall = sim["a"].actors(Working)["lobby"]
+        assert [await hall.say("one"), await hall.say("two")] == [["one"], ["one", "two"]]
+
+
+async def test_a_value_that_could_not_be_loaded_is_refused():
+    class Seats:
+        def __init__(self, count):
+            self.count = count
+
+    def unpack(count):
+        if count < 0:
+            raise ValueError("too few seats")
+        return Seats(count)
+
+    register_type(Seats, lambda seats: seats.count, unpack)
+
+    class Booking(Room):
+        rows: list[Seats]
+
+        @call
+        async def book(self, count: int) -> int:
+            self.rows.append(Seats(count))
+            return len(self.rows)
+
+    async with SimCluster(1) as sim:
+        hall = sim["a"].actors(Booking)["lobby"]
+        with pytest.raises(NotSaved, match="will not be able to load"):
+            await hall.book(-1)
+        assert await hall.book(1) == 1
