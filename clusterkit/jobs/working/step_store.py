@@ -11,7 +11,6 @@ Rules:
 """
 
 import asyncio
-from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -57,8 +56,8 @@ class StepStore:
 
     def __init__(self, table: JobTable, holder: Holder, max_payload: int) -> None:
         self.ending: Callable[[JobRecord], JobRecord] | None = None
-        self.awaited: Counter[str] = Counter()
-        """The jobs for which the function is waiting in ``handle.result()``."""
+        self.awaited = ""
+        """The job for which the function has last called ``handle.result()``."""
         self._table, self._store = table, table.store
         self._holder = holder
         self._job = Parent(table, holder.id, holder.record, "", max_payload, asyncio.Event())
@@ -259,9 +258,9 @@ class StepStore:
         """Note that the attempt is over, so that nothing waits for the store any more."""
         self._job.is_over.set()
 
-    async def note_awaited(self, job_id: str, change: int) -> None:
-        """Count in `awaited` that a wait for the job ``job_id`` begins, with a ``change`` of 1, or ends, with -1."""
-        self.awaited += Counter({job_id: change})
+    async def note_awaited(self, job_id: str) -> None:
+        """Record in `awaited` that the job's function is waiting for the job ``job_id``."""
+        self.awaited = job_id
 
     async def suspend(self, waits: list[Step], is_leaving: bool) -> None:
         """End the attempt until the first of some waits ends. A job that ``is_leaving`` its worker stays ready."""

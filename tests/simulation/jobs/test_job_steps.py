@@ -1,6 +1,7 @@
 """Steps, sleeps and children of jobs: each rule of docs/guides/job-steps.md, on a simulated ring."""
 
 import asyncio
+import logging
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
@@ -473,11 +474,16 @@ async def test_invalid_step_calls_raise_clear_errors():
         assert await states(jobs, double) == {}
 
 
-async def test_the_queue_moves_when_all_slots_wait_for_results():
+async def test_a_warning_names_run_call_when_all_slots_wait_for_results(caplog):
     @job
     async def blocking() -> Decimal:
         return await (await current_job().node.jobs.enqueue(double, 1)).result()
 
+    caplog.set_level(logging.WARNING)
     async with working(blocking, double, concurrency=2) as (jobs, _):
-        handles = await jobs.enqueue_many(blocking, [()] * 10)
-        assert [await handle.result(60) for handle in handles] == [2] * 10
+        assert await outcome(jobs, blocking) == 2
+        await asyncio.sleep(60)
+        assert "run.call" not in caplog.text
+        await asyncio.gather(jobs.enqueue(blocking), jobs.enqueue(blocking))
+        await asyncio.sleep(60)
+        assert caplog.text.count("run.call") == 1
