@@ -18,7 +18,7 @@ from math import inf, nextafter
 from typing import Any, Protocol
 
 from clusterkit.errors import Conflict
-from clusterkit.jobs.model import transitions
+from clusterkit.jobs.model import transitions, uniqueness
 from clusterkit.jobs.model.history import NEVER, Blame, End, Overview, Step, overview_of, to_forget
 from clusterkit.jobs.model.records import HISTORY, JobRecord
 from clusterkit.jobs.storage.family import Families, each, forget_failure, named_prefix
@@ -259,8 +259,16 @@ class StepStore:
         self._job.is_over.set()
 
     async def note_awaited(self, job_id: str) -> None:
-        """Record in `awaited` that the job's function is waiting for the job ``job_id``."""
+        """Record in `awaited` that the job's function is waiting for the job ``job_id``.
+
+        A unique job gives up its key's turn, because the awaited job may be its successor, or wait for it.
+        """
         self.awaited = job_id
+        if self._holder.record.is_unique:
+            turn = await self._store.item(key := uniqueness.turn_key(self._holder.record))
+            if uniqueness.Pointer.load(key, turn.value).id == self._holder.id:
+                with suppress(Conflict):
+                    await self._store.delete(key, version=turn.version)
 
     async def suspend(self, waits: list[Step], is_leaving: bool) -> None:
         """End the attempt until the first of some waits ends. A job that ``is_leaving`` its worker stays ready."""

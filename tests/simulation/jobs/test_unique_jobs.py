@@ -262,7 +262,7 @@ async def test_invalid_options_of_a_call_are_refused():
 
 
 @pytest.mark.parametrize("options", [{}, {"concurrency_key": "page"}, {"cluster_concurrency": 1}])
-@pytest.mark.parametrize("older", ["is slow", "fails", "fails after a step", "has a child", "loses its worker"])
+@pytest.mark.parametrize("older", ["is slow", "fails", "fails after a step", "loses its worker"])
 async def test_the_newest_job_of_a_key_writes_last(older, options):
     written = []
 
@@ -272,8 +272,6 @@ async def test_the_newest_job_of_a_key_writes_last(older, options):
         if text == "old":
             if older == "fails after a step":
                 await run.step("read", int)
-            if older == "has a child":
-                await run.map("parts", render, range(20))
             await asyncio.sleep(5)
             if older.startswith("fails") and run.attempt == 1:
                 raise OSError
@@ -281,7 +279,7 @@ async def test_the_newest_job_of_a_key_writes_last(older, options):
 
     async with SimCluster(3) as sim:
         jobs = sim["a"].jobs
-        sim["c"].jobs.work(index, render, concurrency=2)
+        sim["c"].jobs.work(index, concurrency=2)
         first = await jobs.enqueue(index, 7, "old")
         await asyncio.sleep(3)
         if older == "loses its worker":
@@ -314,6 +312,81 @@ async def test_an_older_job_does_not_hold_back_a_newer_one_if_it(older):
         if older == "is cancelled":
             await first.cancel()
         await second.result(10)
+
+
+async def test_a_job_whose_child_waits_for_a_value_does_not_block_its_key():
+    @job
+    async def approve() -> None:
+        await current_job().wait("approval")
+
+    @job(unique_key="page")
+    async def publish(page: int, is_abandoned: bool) -> None:
+        if is_abandoned:
+            await current_job().call("approve", approve)
+
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        jobs.work(publish, approve)
+        await jobs.enqueue(publish, 7, True)
+        await asyncio.sleep(3)
+        await (await jobs.enqueue(publish, 7, False)).result(10)
+
+
+async def test_a_job_can_await_its_successor():
+    @job(unique_key="page")
+    async def count(page: int, left: int) -> int:
+        return left and 1 + await (await current_job().node.jobs.enqueue(count, page, left - 1)).result()
+
+    async with SimCluster(1) as sim:
+        sim["a"].jobs.work(count)
+        assert await (await sim["a"].jobs.enqueue(count, 7, 3)).result(10) == 3
+
+
+@pytest.mark.parametrize(("older", "order"), [(20, [20, 0]), (100, [0, 100])])
+async def test_a_job_waits_for_its_turn_but_does_not_expire_for_it(older, order):
+    ended = []
+
+    @job(unique_key="user", expires=60)
+    async def send_code(user: int, seconds: int) -> None:
+        await asyncio.sleep(seconds)
+        ended.append(seconds)
+
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        jobs.work(send_code)
+        first = await jobs.enqueue(send_code, 7, older)
+        await asyncio.sleep(3)
+        await asyncio.gather(first.result(200), (await jobs.enqueue(send_code, 7, 0)).result(200))
+        assert ended == order
+
+
+async def test_a_postponed_job_gives_up_its_place_and_only_the_turns_of_ended_jobs_are_deleted():
+    started = []
+
+    @job(unique_key="page")
+    async def index(page: int, seconds: int) -> None:
+        started.append(page)
+        await asyncio.sleep(seconds)
+
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        jobs.work(index, concurrency=2)
+        await jobs.enqueue(index, 7, 1_000)
+        await asyncio.sleep(3)
+        await jobs.enqueue(index, 7, 0)
+        await asyncio.sleep(0.5)
+        await jobs.enqueue_many(index, [(8, 1_100), (9, 1_100)])
+        await asyncio.sleep(1_200)
+        assert started == [7, 8, 9, 7]
+
+        await jobs.enqueue(index, 6, 1_000)
+        await asyncio.sleep(700)
+        assert [key for key in await keys_of(sim["a"]) if key.startswith(POINTERS + "\t")] == [
+            "unique/\tindex\t6",
+            "unique/\tindex\t9",
+        ]
+        await asyncio.sleep(1_000)
+        assert not [key for key in await keys_of(sim["a"]) if key.startswith(POINTERS)]
 
 
 # -- deadlines and headers
