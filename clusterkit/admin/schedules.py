@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from clusterkit.admin.arguments import checked_count, checked_text, show
 from clusterkit.admin.replies.jobs import JobOptions, JobsReply, ScheduleRow
-from clusterkit.errors import ConfigError, UnknownSchedule, UsageError
+from clusterkit.errors import ConfigError, UnknownSchedule
 from clusterkit.values.payload import encode
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ async def answer_schedules(jobs: "JobQueue", command: str, options: JobOptions, 
     warning = None
     try:
         info = await jobs.change_schedule(name, **changes)
-    except UnknownSchedule, UsageError:
+    except UnknownSchedule:
         if "job" not in changes or not changes.keys() & {"expression", "every"}:
             raise
         info = await jobs.save_schedule(name, **changes)

@@ -1,5 +1,6 @@
 """The methods of `JobQueue` that list schedules, and save, change and remove them at run time."""
 
+import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Unpack
@@ -26,6 +27,8 @@ from clusterkit.jobs.storage.schedule_table import ScheduleTable
 from clusterkit.jobs.storage.table import BATCH, JobTable
 from clusterkit.runtime import wall_time
 from clusterkit.values.payload import PayloadError, encode
+
+logger = logging.getLogger("clusterkit.jobs")
 
 _MAX_ARGUMENTS = 65_536  # bytes; a dispatcher keeps the arguments of all schedules in memory
 
@@ -63,8 +66,7 @@ class ScheduleMethods:
 
         ``job`` is a function or its name. The options are those of `clusterkit.jobs.Jobs.cron`, and ``priority`` and
         ``paused``. Saving the same again changes nothing, and a paused schedule stays so unless ``paused`` is given.
-        Raises `ConfigError`, `TypeError` for arguments that do not fit, `MessageTooLarge`, and `UsageError` if the code
-        of a running member declares that name.
+        Raises `ConfigError`, `TypeError` for arguments that do not fit, and `MessageTooLarge`.
         """
         check_call((), {}, options, [*SavedOptions.__annotations__])
         declaration = _declare(self._type_of(job), name, expression, options)
@@ -81,11 +83,15 @@ class ScheduleMethods:
         expiry come from that job's ``@job``, unless they are given too. Jobs that were enqueued stay as they are. An
         interval has no time zone, so ``every`` resets the zone to UTC.
 
-        Raises what `save_schedule` does, `UnknownSchedule`, and `UsageError` for a schedule that only the code
-        declares.
+        Raises what `save_schedule` does, `UnknownSchedule`, and `UsageError` if the code of a running member
+        declares that name.
         """
         check_call((), {}, changes, [*ScheduleChanges.__annotations__])
-        check_name(name, "schedule name")
+        if (declared := declared_schedules(await self._workers()).get(check_name(name, "schedule name"))) is not None:
+            raise UsageError(
+                f"the schedule {name!r} is declared in code on {member_of(declared.workers[0])}, so a saved one does"
+                " not apply: change it there, pause its job, or save the schedule under another name"
+            )
 
         def decide(former: Declaration | None) -> Declaration:
             if former is None:
@@ -93,22 +99,16 @@ class ScheduleMethods:
             kind = self._type_of(changes.get("job", former.job))
             return _changed(name, former, self._known.get(kind.name, kind), {**changes})
 
-        try:
-            return await self._save(name, decide)
-        except UnknownSchedule:
-            if (await ScheduleTable(self._table.store).read(name))[0] is None:
-                raise
-        raise UsageError(f"the schedule {name!r} is declared in code and not saved: change it there, or pause its job")
+        return await self._save(name, decide)
 
     async def _save(self, name: str, decide: Callable[[Declaration | None], Declaration]) -> ScheduleInfo:
         table = ScheduleTable(self._table.store)
-        if (declared := declared_schedules(await self._workers()).get(name)) is not None:
-            raise UsageError(
-                f"the schedule {name!r} is declared in code on {member_of(declared.workers[0])}, so a saved one would"
-                " not apply: change it there, pause its job, or save the schedule under another name"
-            )
         saved, is_new = await table.save(name, decide)
-        return describe_schedule(name, await table.define(name, saved, is_new=is_new), saved, None)
+        if name not in declared_schedules(await self._workers()):
+            return describe_schedule(name, await table.define(name, saved, is_new=is_new), saved, None)
+        # This is no error: a release that moves a schedule out of its code starts while the former release still runs.
+        logger.warning("the schedule %r was saved, but applies only when no running member declares that name", name)
+        return await self.schedule(name)
 
     async def remove_schedule(self, name: str) -> bool:
         """Remove a schedule that is saved or no longer declared. Return False if a running member declares it."""

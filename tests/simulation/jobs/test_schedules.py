@@ -200,12 +200,12 @@ async def test_a_change_keeps_typed_arguments_and_a_wrong_one_changes_nothing():
 async def test_the_code_counts_before_a_saved_schedule(caplog):
     async with SimCluster(3, app=work) as sim:
         jobs = sim["a"].jobs
-        await jobs.save_schedule("s", note, every=10, args=["saved"])
         await sim["c"].jobs.cron(note, every=10, args=["code"], name="s")
         with pytest.raises(UsageError, match="declared in code"):
             await jobs.change_schedule("s", paused=True)
+        assert (await jobs.save_schedule("s", note, every=10, args=["saved"])).members == ["c"]
         with pytest.raises(UsageError, match="declared in code on c"):
-            await jobs.save_schedule("s", note, every=10, args=["refused"])
+            await jobs.change_schedule("s", args=["refused"])
         await asyncio.sleep(15)
         await sim.stop("c")
         await asyncio.sleep(10)
