@@ -213,6 +213,12 @@ async def test_a_store_without_the_type_does_not_write_back_a_typed_value(node, 
     assert (await typed.item("a")).version == version
 
 
+async def test_a_store_without_the_type_replaces_a_typed_value_by_a_scalar(node):
+    await node.store("prices", type=Decimal).put("a", Decimal("1.10"))
+    await node.store("prices").update("a", lambda price: str(Decimal(price) + 1))
+    assert await node.store("prices", type=Decimal).get("a") == Decimal("2.10")
+
+
 @message
 @dataclass
 class Tip:
