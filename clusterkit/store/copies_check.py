@@ -28,9 +28,9 @@ async def find_other_copies(backend: Backend, name: str, copies: int, in_use: Se
     """
     in_use = await backend.copies_in_use() if in_use is None else in_use
     others = [number for number in in_use if number != copies]
-    if not others or await _has_data(backend, name, copies):
+    if not others or await has_data(backend, name, copies):
         return []
-    answers = await asyncio.gather(*(_has_data(backend, name, number) for number in others), return_exceptions=True)
+    answers = await asyncio.gather(*(has_data(backend, name, number) for number in others), return_exceptions=True)
     if found := [number for number, answer in zip(others, answers, strict=True) if answer is True]:
         return found
     if errors := [answer for answer in answers if isinstance(answer, BaseException)]:
@@ -38,7 +38,8 @@ async def find_other_copies(backend: Backend, name: str, copies: int, in_use: Se
     return []
 
 
-async def _has_data(backend: Backend, name: str, copies: int) -> bool:
+async def has_data(backend: Backend, name: str, copies: int) -> bool:
+    """Return whether a store has any key under this number of copies. Raises `NoQuorum`."""
     page = await backend.page(Scope(copies, f"{name}\0"), "")
     return bool(page.updates or page.last)
 
@@ -57,6 +58,8 @@ class CopiesCheck:
 
     def __init__(self, kernel: Kernel, backend: Backend, tasks: Tasks, name: str, copies: int) -> None:
         self.has_passed = False
+        self.orders: dict[object, bool] = {}
+        """The types whose named tuples `Store` has compared with the store's record, and whether it has recorded them."""
         self._kernel = kernel
         self._backend = backend
         self._tasks = tasks

@@ -1,8 +1,8 @@
 """Loads named tuples whose fields have been reordered since they were saved. This module is pure.
 
 A payload has a named tuple as a list, so the names of its fields are saved next to it: among the forms of an actor's
-state, or among the marks of the stored object that holds it. As long as no name has moved to another position, the list
-is loaded as it is: a field may be renamed, or added at the end.
+state, among the marks of the stored object that holds it, in a job's record, or in one record for a whole store. As
+long as no name has moved to another position, the list is loaded as it is: a field may be renamed, or added at the end.
 """
 
 from collections.abc import Iterable, Mapping
@@ -10,8 +10,10 @@ from typing import Any
 
 from clusterkit.values.codecs.base import ORDER_MARK, SCALARS, Codec
 from clusterkit.values.codecs.containers import NamedTupleCodec
+from clusterkit.values.codecs.objects import MessageCodec
 from clusterkit.values.field_checks import Mismatch
-from clusterkit.values.loaded_classes import home_of
+from clusterkit.values.hints import walk
+from clusterkit.values.loaded_classes import class_at, home_of
 from clusterkit.values.message_types import untyped_parts
 
 ORDER = "_order:"
@@ -27,6 +29,31 @@ class MovedFieldsError(Mismatch):
 def names_of(kinds: Iterable[Any]) -> dict[str, list[str]]:
     """Return the names of the fields of named tuples, by class."""
     return dict(sorted((home_of(kind), list(kind._fields)) for kind in kinds))
+
+
+def bare_tuples(codec: Codec) -> list[Any]:
+    """Return the named tuples of a codec that no stored object marks with their field names. A message has no marks."""
+    known: dict[str, dict[str, Codec]] = {}  # a message may hold itself, and each call gives it new codecs
+    parts = walk(
+        codec,
+        lambda one: known.setdefault(one.tag, one.field_codecs()).values() if type(one) is MessageCodec else one.parts,
+    )
+    return [
+        one.kind for one in parts if type(one) is NamedTupleCodec and not home_of(one.kind).startswith("clusterkit.")
+    ]
+
+
+def moves(saved: Mapping[str, list[str]], kinds: Iterable[Any]) -> list[str]:
+    """Describe the named tuples that have a field at another position than in ``saved``, a result of `names_of`."""
+    return [
+        f"{kind.__name__}({', '.join(names)}) is now {kind.__name__}({', '.join(kind._fields)})"
+        for kind in kinds
+        for home, names in saved.items()
+        # A class may be in another module now. But a namesake that the program still has is another class.
+        if home == home_of(kind)
+        or (home_of(kind) not in saved and home.endswith(f".{kind.__qualname__}") and class_at(home) in (None, kind))
+        if any(kind._fields.index(name) != place for place, name in enumerate(names) if name in kind._fields)
+    ]
 
 
 class TupleOrder:

@@ -13,6 +13,7 @@ from clusterkit.store.limits import pack, unpack
 from clusterkit.values.typed import value_type_of
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
     from http import HTTPStatus
 
 LOADING = """
@@ -71,13 +72,24 @@ class Registered:
 register_type(Registered, pack=repr, unpack=str)
 
 
-@pytest.mark.parametrize("kind", [Order, Reply, Page])
+@dataclass
+class Notes:
+    status: "Sequence[str]"
+    counts: "Mapping[str, int] | None"
+
+
+@dataclass
+class Pairs:
+    status: "Sequence[tuple[int, int]]"
+
+
+@pytest.mark.parametrize("kind", [Order, Reply, Page, Pairs])
 def test_an_unresolved_field_is_refused(kind):
     with pytest.raises(ConfigError, match=rf"status.*{kind.__name__}.*TYPE_CHECKING"):
         pack([], kind=value_type_of(list[kind]))
 
 
-@pytest.mark.parametrize("kind", [Resolved, Marked, Registered])
+@pytest.mark.parametrize("kind", [Resolved, Marked, Registered, Notes])
 def test_a_right_type_is_accepted(kind):
     assert pack([], kind=value_type_of(list[kind]))
 
