@@ -104,7 +104,9 @@ def prepare(
     priority = kind.options.priority if priority is None else check_int(priority, "priority")
     due = _due(options.get("delay"), options.get("at"), wall)
     packed, named = pack_arguments(kind, args, kwargs, max_payload, kind.name)
-    record = JobRecord(kind.name, WAITING, packed, named, priority, wall, due, keep=kind.options.policy.keep)
+    record = JobRecord(
+        kind.name, WAITING, packed, named, priority, wall, due, keep=kind.options.policy.keep, orders=kind.orders
+    )
     if kind.options.queue or kind.options.soft_timeout:
         record = record._replace(needs=kind.options.needs)
     if options.get("queue") is not None:

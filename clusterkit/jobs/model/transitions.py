@@ -11,7 +11,7 @@ or cancelled job wait again. Each function returns the next record, which the ca
 it has read. So only the current attempt can record an outcome.
 """
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from clusterkit.core.backoff import delay_after
 from clusterkit.jobs.model.records import (
@@ -175,14 +175,24 @@ def with_key(record: JobRecord, key: str) -> JobRecord:
     return record._replace(key=key)
 
 
-def succeed(record: JobRecord, result: bytes, now: float, *, keeps_arguments: bool = True) -> JobRecord:
+def succeed(
+    record: JobRecord, result: bytes, now: float, *, keeps_arguments: bool = True, orders: Any = None
+) -> JobRecord:
     """Record the result of an attempt."""
     if not keeps_arguments:
         record = changed(record, args=b"", kwargs=b"")
     if record.needs:
         record = changed(record, done_in=record.queue)
     return changed(
-        record, state=DONE, result=result, finished=now, error="", traceback="", unsettled=_is_linked(record), needs=""
+        record,
+        state=DONE,
+        result=result,
+        finished=now,
+        error="",
+        traceback="",
+        unsettled=_is_linked(record),
+        needs="",
+        orders=orders or {},
     )
 
 
@@ -302,6 +312,7 @@ def retry(record: JobRecord, now: float, *, repeat_calls: bool = False) -> JobRe
         schedule=record.schedule,
         keep=record.keep,
         headers=record.headers,
+        orders=record.orders,
         key=record.key,
         has_no_key=record.has_no_key,
         generation=record.generation,

@@ -140,7 +140,7 @@ class Invocation(NamedTuple):
         assert self.kind.function is not None
         self.observer.entered()
         try:
-            args, kwargs = self.kind.unpack_arguments(self.record.args, self.record.kwargs)
+            args, kwargs = self.kind.unpack_arguments(self.record.args, self.record.kwargs, self.record.orders)
         except BaseException as error:  # noqa: BLE001 - the classes of arguments may raise anything
             return Outcome(partial(transitions.refuse, fingerprint=self.kind.fingerprint, error=_summary(error)), error)
         if self.kind.options.key_limit and not (self.record.key or self.record.has_no_key):  # its key is unknown
@@ -226,6 +226,7 @@ class Invocation(NamedTuple):
                     partial(
                         transitions.succeed,
                         result=packed,
+                        orders=self.kind.orders,
                         keeps_arguments=self.job.keeps_arguments or isolation.current is not None,
                     )
                 )

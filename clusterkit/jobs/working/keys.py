@@ -24,7 +24,7 @@ async def with_current_key(kind: JobType, job_id: str, record: JobRecord) -> Job
     """
     if not kind.options.key_limit:
         return transitions.with_key(record, "")
-    compute = partial(kind.key_in, record.args, record.kwargs)
+    compute = partial(kind.key_in, record.args, record.kwargs, record.orders)
     try:
         try:
             key = compute()
