@@ -8,10 +8,12 @@ are strangers. It then reads the records, and only after that drops the messages
 subscription that had begun before a message was published. The previous release sets no bits, and is sent nothing.
 
 Nothing is answered. A batch that arrives after its publisher was met counts as lost, because later messages may have
-overtaken it.
+overtaken it. So do the messages that a publisher still has in its queue when it meets a stranger.
 """
 
+import asyncio
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from dataclasses import replace
 from itertools import batched
 from typing import Any
@@ -19,14 +21,18 @@ from zlib import crc32
 
 from clusterkit.core.identity import NodeId
 from clusterkit.store.sql.database import Database
-from clusterkit.store.sql.records import Record
-from clusterkit.store.sql.relay import Relay, persist
-from clusterkit.topics.batch import SERVER, pack_batch
+from clusterkit.store.sql.records import RELAYED, Record
+from clusterkit.store.sql.relay import TTL, Relay, persist
+from clusterkit.store.store import Store
+from clusterkit.topics.batch import pack_batch
 from clusterkit.topics.delivery import DATABASE, PendingAnswers
 from clusterkit.topics.names import is_pattern
 from clusterkit.topics.outbox import OutgoingMessage, TopicOutbox
 
 _BITS = 1_021
+_IDLE = (
+    2 * TTL
+)  # seconds without a value after which the watch ends; the next one finds none of the values that it has seen
 _MAX_READERS = 8  # that one value names
 _ENVELOPE = 1_024  # bytes of a value in addition to the messages of its batch
 
@@ -50,7 +56,7 @@ class Strangers(Relay):
         self._has_met = has_met
         self._outbox = TopicOutbox(0, DATABASE)
         database.roster.on_lapse = lambda: self._records() and on_gap()  # an outage takes no message from a peer
-        super().__init__(node.store(SERVER), "", on_value, database.roster.on_lapse, node._tasks)  # noqa: SLF001
+        super().__init__(node.store(RELAYED), "", on_value, database.roster.on_lapse, node._tasks)  # noqa: SLF001
 
     def _records(self, bits: int = 0) -> list[Record]:
         """Return the records of the strangers that have all these bits."""
@@ -70,6 +76,29 @@ class Strangers(Relay):
             self._is_awaited.set()
         self._outbox.put(message)
         self.write(self._queued_values)
+
+    def unsent_to(self, node: NodeId) -> list[str]:
+        """Return the topics of the queued messages that a stranger will not get, now that it is being met."""
+        # A node that is joining has been a stranger to nobody, and a join alone must cause no `Lagged`.
+        joined = {
+            (one.name, one.incarnation) for one in self._database.roster.records if one.ring and not one.is_joining
+        }
+        return self._outbox.topics() if (node.name, node.incarnation) in joined else []
+
+    async def _watch(
+        self, shared: Store, prefix: str, on_value: Callable[[Any], object], on_gap: Callable[[], object]
+    ) -> None:
+        """Watch only while the database has values, because a watch polls, and most clusters have no strangers."""
+
+        def take(value: Any) -> None:
+            idle.reschedule(asyncio.get_running_loop().time() + _IDLE)
+            on_value(value)
+
+        while await self._database.roster.has_relayed.wait():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_IDLE) as idle:
+                    await super()._watch(shared, prefix, take, on_gap)
+            self._database.roster.has_relayed.clear()
 
     async def _queued_values(self) -> AsyncIterator[list[Any]]:
         last = self._outbox.last  # later messages wait for the next write, so that they share it

@@ -7,6 +7,7 @@ import pytest
 from clusterkit import Lagged, Node, NoQuorum
 from clusterkit.store.sql import relay
 from clusterkit.store.sql.records import Record
+from clusterkit.topics import strangers
 from clusterkit.topics.batch import SERVER
 from tests.conftest import COOKIE
 from tests.support.nodes import QUICK, eventually
@@ -103,7 +104,6 @@ async def test_a_message_that_is_too_large_for_the_database_leaves_a_gap(start):
 async def test_a_message_that_a_later_one_has_overtaken_arrives_as_a_gap(start):
     a, b = await start("a"), await start("b")
     async with b.topic("news").subscribe() as messages:
-        await eventually(lambda: SERVER in b.store.backend._feeds)
         await a.topic("news").publish(0)
         assert await read(messages, 1) == [0]
         async with b.store.backend._feeds[SERVER]._reading:
@@ -113,6 +113,43 @@ async def test_a_message_that_a_later_one_has_overtaken_arrives_as_a_gap(start):
             await a.topic("news").publish(2)
             assert await read(messages, 1) == [2]
         assert await read(messages, 1) == [Lagged(1)]
+
+
+async def test_a_message_that_is_still_queued_at_a_first_meeting_leaves_a_gap(start, monkeypatch):
+    monkeypatch.setattr(relay, "_REST", 600)
+    a, b = await start("a"), await start("b")
+    async with b.topic("news").subscribe() as messages:
+        await a.topic("news").publish(0)
+        assert await read(messages, 1) == [0]
+        a.topic("news").publish_nowait(1)
+        await a.ring.meet(b.id.address, timeout=60)
+        await eventually(lambda: a.topic("news").subscribers())
+        await a.topic("news").publish(2)
+        assert await read(messages, 2) == [Lagged(0), 2]
+
+
+async def test_a_node_watches_the_database_only_while_that_has_messages(start, monkeypatch):
+    monkeypatch.setattr(relay, "TTL", 2.0)
+    monkeypatch.setattr(strangers, "_IDLE", 4.0)
+    web = await start("web")
+    async with web.topic("news").subscribe() as messages:
+        for name in ("first", "second"):
+            await web.database.roster.refresh()
+            await eventually(lambda: SERVER not in web.store.backend._feeds)
+            script = await start(name)
+            await script.topic("news").publish(name)
+            await script.aclose()
+            assert await read(messages, 1) == [name]
+
+
+async def test_messages_are_neither_exported_nor_listed_as_a_store(start, tmp_path):
+    a, b = await start("a"), await start("b")
+    async with b.topic("news").subscribe():
+        await a.store("carts").put("ann", 1)
+        await a.topic("news").publish("private")
+        assert await stored(a)
+        assert (await a.store.export(tmp_path / "shop.backup")).keys == 1
+        assert await a.store.names() == [("carts", 3)]
 
 
 @pytest.mark.parametrize("has_stranger", [False, True])
