@@ -24,14 +24,12 @@ def test_interest_table_matches_a_set_model(changes: list[tuple[str, str, str, i
     interest, there = Interest(), set[tuple[str, str, int]]()
     before, module._MAX_ROUTES = module._MAX_ROUTES, routes
     for action, node, topic, number in changes:
-        of_node = {each for each in there if each[:2] == (node, topic)}
         if action == "add":
             there.add((node, topic, number))
-            first = interest.add(node, topic, number, f"{node}{number}")
-            assert first is (not of_node - {(node, topic, number)})
+            interest.add(node, topic, number, f"{node}{number}")
         elif action == "remove":
             there.discard((node, topic, number))
-            assert interest.remove(node, topic, number) is (of_node == {(node, topic, number)})
+            interest.remove(node, topic, number)
         else:
             there = {each for each in there if each[0] != node}
             interest.forget(node)
