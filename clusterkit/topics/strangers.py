@@ -8,31 +8,28 @@ are strangers. It then reads the records, and only after that drops the messages
 subscription that had begun before a message was published. The previous release sets no bits, and is sent nothing.
 
 Nothing is answered. A batch that arrives after its publisher was met counts as lost, because later messages may have
-overtaken it. So do the messages that a publisher still has in its queue when it meets a stranger.
+overtaken it. So do the messages that a publisher still has in its queue when it meets a stranger. A stranger whose record
+lapses may have ended with a queue too, which causes a `Lagged` on the topics that strangers have published here.
 """
 
-import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
 from dataclasses import replace
 from itertools import batched
+from math import inf
 from typing import Any
 from zlib import crc32
 
 from clusterkit.core.identity import NodeId
 from clusterkit.store.sql.database import Database
 from clusterkit.store.sql.records import RELAYED, Record
-from clusterkit.store.sql.relay import TTL, Relay, persist
-from clusterkit.store.store import Store
+from clusterkit.store.sql.relay import Relay, persist
 from clusterkit.topics.batch import pack_batch
 from clusterkit.topics.delivery import DATABASE, PendingAnswers
 from clusterkit.topics.names import is_pattern
+from clusterkit.topics.notes import ALL, Notes
 from clusterkit.topics.outbox import OutgoingMessage, TopicOutbox
 
 _BITS = 1_021
-_IDLE = (
-    2 * TTL
-)  # seconds without a value after which the watch ends; the next one finds none of the values that it has seen
 _MAX_READERS = 8  # that one value names
 _ENVELOPE = 1_024  # bytes of a value in addition to the messages of its batch
 
@@ -40,6 +37,7 @@ _ENVELOPE = 1_024  # bytes of a value in addition to the messages of its batch
 class Strangers(Relay):
     """Sends this node's messages to strangers, and gives the values that any node has written to ``on_value``.
 
+    ``on_value`` adds the topics of the messages that it delivers to its `Notes`. ``on_gap`` is called with a note.
     A value has two items: the name and incarnation of the publisher and then of each reader, and a packed batch.
     """
 
@@ -48,15 +46,28 @@ class Strangers(Relay):
         node: Any,
         database: Database,
         has_met: Callable[[NodeId], bool],
-        on_value: Callable[[Any], object],
-        on_gap: Callable[[], object],
+        on_value: Callable[[Any, Notes], object],
+        on_gap: Callable[[str, float], object],
     ) -> None:
+        def report_lapse(record: Record | None = None) -> None:
+            """Report that the node of a record, by default this node, was cut off from the database."""
+            if record in (None, database.roster.me) and self._records():
+                on_gap(ALL, inf)
+            elif record is None or not has_met(record.node):  # an outage takes no message from a peer
+                for topic in heard.times:
+                    on_gap(topic, inf)
+
+        heard = Notes()
         self._node = node
         self._database = database
         self._has_met = has_met
         self._outbox = TopicOutbox(0, DATABASE)
-        database.roster.on_lapse = lambda: self._records() and on_gap()  # an outage takes no message from a peer
-        super().__init__(node.store(RELAYED), "", on_value, database.roster.on_lapse, node._tasks)  # noqa: SLF001
+        database.roster.on_lapse = report_lapse
+        super().__init__(node.store(RELAYED), "", lambda value: on_value(value, heard), report_lapse, node._tasks)  # noqa: SLF001
+
+    async def _watch(self, *arguments: Any, **options: Any) -> None:
+        await self._database.roster.has_relayed.wait()  # a watch polls, and most clusters never have a stranger
+        await super()._watch(*arguments, **options)
 
     def _records(self, bits: int = 0) -> list[Record]:
         """Return the records of the strangers that have all these bits."""
@@ -71,34 +82,23 @@ class Strangers(Relay):
 
     def put(self, message: OutgoingMessage, answers: PendingAnswers | None) -> None:
         """Queue a message. If a stranger is known to read it, ``answers`` waits until the database has it."""
-        if answers is not None and self._records(_bits_of(message.topic)) and not self._database.roster.failure:
+        if answers is not None and self._records(_bits_of(message.topic)):
             answers.waiting.add(DATABASE)
             self._is_awaited.set()
+            if self._database.roster.failure:
+                answers.settle(DATABASE, None)
         self._outbox.put(message)
         self.write(self._queued_values)
 
     def unsent_to(self, node: NodeId) -> list[str]:
-        """Return the topics of the queued messages that a stranger will not get, now that it is being met."""
-        # A node that is joining has been a stranger to nobody, and a join alone must cause no `Lagged`.
-        joined = {
-            (one.name, one.incarnation) for one in self._database.roster.records if one.ring and not one.is_joining
-        }
-        return self._outbox.topics() if (node.name, node.incarnation) in joined else []
-
-    async def _watch(
-        self, shared: Store, prefix: str, on_value: Callable[[Any], object], on_gap: Callable[[], object]
-    ) -> None:
-        """Watch only while the database has values, because a watch polls, and most clusters have no strangers."""
-
-        def take(value: Any) -> None:
-            idle.reschedule(asyncio.get_running_loop().time() + _IDLE)
-            on_value(value)
-
-        while await self._database.roster.has_relayed.wait():
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_IDLE) as idle:
-                    await super()._watch(shared, prefix, take, on_gap)
-            self._database.roster.has_relayed.clear()
+        """Return the topics of the queued messages that a node will not get, because it ceases to be a stranger."""
+        return [
+            topic
+            for record in self._database.roster.records
+            if (record.name, record.incarnation) == (node.name, node.incarnation)
+            if record.ring and not record.is_joining  # a join alone must cause no `Lagged`
+            for topic in self._outbox.topics()
+        ]
 
     async def _queued_values(self) -> AsyncIterator[list[Any]]:
         last = self._outbox.last  # later messages wait for the next write, so that they share it

@@ -17,7 +17,7 @@ from clusterkit.runtime import Tasks, entropy, wait_for_event
 from clusterkit.store.changes import KeyDeleted, KeyPut, Resynced, Synced
 from clusterkit.store.store import Store
 
-TTL = 120.0  # seconds; a watch that is further behind than the database's log of changes gets `Resynced` sooner
+_TTL = 120.0  # seconds; a watch that is further behind than the database's log of changes gets `Resynced` sooner
 _PAUSE = 0.5  # seconds between two attempts
 _REST = 0.25  # seconds after a write in which values are collected, unless a caller waits for them
 _CLOSE = 1.0  # seconds to write the last values
@@ -60,7 +60,7 @@ class Relay:
             self._is_awaited.clear()
             is_written = self._is_written
             async for value in self._values():
-                await persist(partial(shared.put, f"{writer}/{next(numbers):012x}", value, ttl=TTL))
+                await persist(partial(shared.put, f"{writer}/{next(numbers):012x}", value, ttl=_TTL))
             is_written.set()
             await wait_for_event(self._is_awaited, _REST)
 

@@ -5,9 +5,8 @@ import asyncio
 import pytest
 
 from clusterkit import Lagged, Node, NoQuorum
-from clusterkit.store.sql import relay
+from clusterkit.store.sql import relay, roster
 from clusterkit.store.sql.records import Record
-from clusterkit.topics import strangers
 from clusterkit.topics.batch import SERVER
 from tests.conftest import COOKIE
 from tests.support.nodes import QUICK, eventually
@@ -128,18 +127,52 @@ async def test_a_message_that_is_still_queued_at_a_first_meeting_leaves_a_gap(st
         assert await read(messages, 2) == [Lagged(0), 2]
 
 
-async def test_a_node_watches_the_database_only_while_that_has_messages(start, monkeypatch):
-    monkeypatch.setattr(relay, "TTL", 2.0)
-    monkeypatch.setattr(strangers, "_IDLE", 4.0)
+async def test_a_node_watches_the_database_only_once_that_has_a_message(start):
     web = await start("web")
     async with web.topic("news").subscribe() as messages:
-        for name in ("first", "second"):
-            await web.database.roster.refresh()
-            await eventually(lambda: SERVER not in web.store.backend._feeds)
-            script = await start(name)
-            await script.topic("news").publish(name)
-            await script.aclose()
-            assert await read(messages, 1) == [name]
+        await web.store("carts").put("ann", 1)
+        script = await start("script")
+        assert not web.store.backend._feeds
+        await script.topic("news").publish("only")
+        await script.aclose()
+        await web.database.roster.refresh()
+        assert await read(messages, 1) == ["only"]
+
+
+async def test_a_publisher_whose_record_lapses_leaves_a_gap_on_its_topics(start):
+    a, b = await start("a"), await start("b")
+    async with b.topic("news").subscribe() as news, b.topic("other").subscribe() as other:
+        await a.topic("news").publish(0)
+        assert await read(news, 1) == [0]
+        await a.database.roster._tasks.aclose()
+        age = "UPDATE clusterkit_entry SET expires = expires - 40 WHERE version = $1"
+        await b.database.execute(age, a.database.roster._owner)
+        assert await read(news, 1) == [Lagged(0)]
+        await b.topic("other").publish(1)
+        assert await read(other, 1) == [1]
+
+
+async def test_a_subscriber_whose_record_has_lapsed_gets_a_gap_although_the_publisher_has_closed(start):
+    a, b = await start("a"), await start("b")
+    async with b.topic("news").subscribe() as messages:
+        await a.topic("news").publish(0)
+        await a.aclose()
+        assert await read(messages, 1) == [0]
+        await eventually(lambda: not b.database.roster.records)
+        await b.topic("news").publish(1)
+        b.database.roster._live_until = 0.0
+        await b.database.roster._renew()
+        assert await read(messages, 2) == [1, Lagged(0)]
+
+
+async def test_a_known_outage_of_the_database_is_listed_as_missed(start, monkeypatch):
+    a, b = await start("a"), await start("b")
+    async with b.topic("news").subscribe() as messages:
+        await a.database.roster.refresh()
+        with monkeypatch.context() as outage:
+            outage.setattr(roster.Roster, "failure", "no answer")
+            assert (await a.topic("news").publish(0)).missed == ("(database)", "b")
+        assert await read(messages, 1) == [0]
 
 
 async def test_messages_are_neither_exported_nor_listed_as_a_store(start, tmp_path):
