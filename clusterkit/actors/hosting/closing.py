@@ -80,7 +80,7 @@ class ClosingActors:
         The time of `finish_queued` counts too.
         """
         deadline -= self.backlog.duration
-        for process in await self._wait_while(_has_finite_backlog, deadline):
+        for process in await self._wait_while(lambda one: one.has_backlog and not one.progress.is_stalled, deadline):
             text = "actor %s of %s is still busy, with %d queued messages, but the before_leave callbacks must begin"
             logger.warning(text, process.mailbox.shown, self._name, process.mailbox.messages)
         await self.finish_work(min(deadline, now() + stop_policy.CONCURRENT - self.backlog.duration))
@@ -158,7 +158,3 @@ class ClosingActors:
             await stop_in_order(self._of_node, max(deadline, now() + stop_policy.OWN_ACTORS), self._limit)
         else:
             await abort_all(self._table.processes.values(), deadline)
-
-
-def _has_finite_backlog(process: Process) -> bool:
-    return process.has_backlog and not process.progress.is_stalled

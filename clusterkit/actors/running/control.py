@@ -26,6 +26,8 @@ class Control:
         """The last stop request that was sent. From the first request on, the mailbox is shut."""
         self.stop_request: StopRequest | None = None
         """The last stop request that the actor has taken from its mailbox. After that it is never suspended."""
+        self.own: set[Request] = set()
+        """The messages that the actor has sent to itself since it was asked to stop."""
         self._mailbox = mailbox
         self._node = node
         self._loop = loop

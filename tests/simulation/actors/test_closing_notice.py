@@ -256,3 +256,11 @@ async def test_a_block_holds_up_neither_node_stop_nor_a_move_nor_a_cancelled_clo
         closing = await begun(sim["a"].aclose())
         assert closing.cancel()
         assert await timed(asyncio.gather(closing, *streams.values(), return_exceptions=True)) < 0.6
+
+
+async def test_a_reader_that_has_paused_delays_a_close_no_longer_than_an_endless_stream():
+    async with SimCluster(2) as sim:
+        await sim["b"].start(Model(), name="model")
+        async with sim["a"].ref(Model, "model", on="b").stream(Model.plain_answer, 20, 0.01):
+            await asyncio.sleep(1)
+            assert 4 < await timed(sim.stop("b")) < 6

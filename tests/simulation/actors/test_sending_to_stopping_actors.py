@@ -328,3 +328,25 @@ async def test_try_cast_returns_false_for_a_full_outbox_only_if_that_run_is_know
             assert (await fill(run))[-1] is False
         with pytest.raises(LinkFull):
             await fill(sim["a"].ref(Writer, "writer", on="b") if way == "stopped" else run)
+
+
+async def test_a_loop_through_deferred_work_does_not_keep_an_actor_from_stopping():
+    class Crawler(Writer):
+        @cast
+        async def fetch(self, seconds):
+            self.defer(self.caller, self.download(seconds))
+
+        async def download(self, seconds):
+            await self.ref.cast(Crawler.found, await asyncio.sleep(seconds, seconds))
+
+        @cast
+        async def found(self, seconds):
+            self._rows.append(seconds)
+            await self.ref.cast(Crawler.fetch, seconds)
+
+    async with SimCluster(1) as sim:
+        crawler = await sim["a"].start(Crawler(rows := []))
+        for seconds in (0.3, 0.7, 1.1):
+            await crawler.cast(Crawler.fetch, seconds)
+        await sim["a"].stop(crawler)
+    assert rows == [0.3, 0.7, 1.1]
