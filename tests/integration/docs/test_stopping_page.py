@@ -126,10 +126,11 @@ async def test_an_endless_stream_uses_up_its_time_while_the_server_waits_for_its
     former = signal.signal(signal.SIGTERM, lambda *_: None)  # in place of the server's handler
     try:
         async with served("lifespan", None, config=Config(drain_timeout=1)) as node:
-            async with (await node.start(Log())).stream(Log.follow), asyncio.timeout(30):
+            log = await node.start(Log())
+            async with log.stream(Log.follow), asyncio.timeout(30):
                 assert node.close_plan.streams
                 signal.raise_signal(signal.SIGTERM)
-                while node.close_plan.streams:  # noqa: ASYNC110
+                while node.close_plan.streams:
                     await asyncio.sleep(0.01)
     finally:
         signal.signal(signal.SIGTERM, former)
