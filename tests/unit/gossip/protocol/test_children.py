@@ -4,7 +4,7 @@ import pytest
 
 from clusterkit.gossip.members import FAMILY_KEY, PARENT_KEY, Member, State
 from clusterkit.gossip.protocol.detection import STALL_KEY
-from clusterkit.gossip.protocol.events import GoodbyeReceived, Remove, SetMetadata
+from clusterkit.gossip.protocol.events import GoodbyeReceived, Leave, Remove, SetMetadata
 from clusterkit.gossip.protocol.messages import Accusation, Ask, Asked, News, Probe, Urge
 from clusterkit.gossip.replication.entry import Rank
 from clusterkit.values.payload import encode
@@ -184,6 +184,25 @@ def test_the_former_child_of_a_restarted_parent_is_down_also_for_that_parent(met
     assert [state(mesh, name, "a1") for name in "ab"] == [State.DOWN, State.DOWN]
     mesh.wait(5)
     assert [list(mesh[name].members) for name in "ab"] == [["a", "b"]] * 2
+
+
+def test_a_parent_may_leave_while_one_of_its_children_is_down():
+    mesh = ring_of("a", "a1", "b")
+    block(mesh, "a1")
+    mesh.step("a", GoodbyeReceived("a1", mesh["a"].members["a1"].node.incarnation, left=False))
+    mesh.step("a", Leave())
+    mesh.wait(10)
+    assert "a" not in mesh["b"].members
+
+
+def test_a_child_that_computes_is_not_removed_at_once_while_its_paused_parent_may_return():
+    mesh = ring_of("a", "a1", "b", "c", auto_remove_after=60.0)
+    block(mesh, "a")
+    mesh.wait(100)
+    assert list(mesh["b"].members) == ["a1", "b", "c"]
+    block(mesh, "a1")
+    mesh.wait(30)
+    assert "a1" in mesh["b"].members
 
 
 def test_a_newcomer_that_learns_of_a_suspect_child_before_its_parent_does_not_show_it_as_down():
