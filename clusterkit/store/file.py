@@ -75,6 +75,11 @@ class StoreFile:
         """Whether the file is closed, or open only in the process that forked this one."""
         return self._database.closed
 
+    @property
+    def is_removed(self) -> bool:
+        """Whether a write has found that the file was removed from its folder."""
+        return self._database.is_removed
+
     def write(
         self, records: Mapping[str, Record | None], revision: int, clock: float, marks: Iterable[tuple[str, int]] = ()
     ) -> None:

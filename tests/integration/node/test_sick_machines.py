@@ -11,6 +11,7 @@ from clusterkit import LocalStore, Node, NoQuorum, StoreError
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.group import find_node
 from clusterkit.cli.commands.status import show_status
+from clusterkit.disk.sqlite import SqliteFile
 from clusterkit.runtime import Tasks, failed_tasks
 from clusterkit.store import exclusive_file
 from clusterkit.store.exclusive_file import Database
@@ -42,12 +43,29 @@ async def test_writes_to_a_removed_directory_are_refused_and_those_to_a_moved_on
         assert (type(refused), read) == (StoreError, 3)
         assert "store export" in str(refused)
         assert (await node.store.export(tmp_path / "rescued")).keys == 1
+        with pytest.raises(StoreError, match="was removed"):
+            await own.put("ada", 4)
+        assert [item async for item in own.items()] == [("ada", 3)]
         of_node, of_own = errors_of(caplog)
         assert "store export" in of_node
         assert str(tmp_path / "first" / "own") in of_own
         [problem] = row(report := await look(node), "persistence")["problems"]
         assert "store export" in problem["command"]
         assert not report["well"]
+
+
+async def test_writes_continue_after_a_file_system_has_briefly_reported_a_removal(tmp_path, monkeypatch):
+    monkeypatch.setattr(exclusive_file, "_CHECK", 0.0)
+    node = Node("a@127.0.0.1:0", cookie=COOKIE, config=QUICK, state_dir=tmp_path / "state")
+    async with node, LocalStore(tmp_path / "own") as own:
+        for store in (node.store("carts").with_(timeout=60), own):
+            await store.put("ada", 1)
+            with monkeypatch.context() as patch:
+                patch.setattr(SqliteFile, "is_removed", True)
+                await store.put("ada", 2)
+                with pytest.raises(StoreError, match="was removed"):
+                    await store.put("ada", 5)
+            assert await store.increment("ada") == 3
 
 
 async def test_a_member_whose_directory_is_removed_takes_writes_while_another_has_a_disk(tmp_path, monkeypatch):
