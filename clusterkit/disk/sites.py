@@ -7,10 +7,8 @@ with a state directory therefore keeps a locked file ``site-...`` in the group's
 `SiteFile.enter` and `SiteFile.restore` block while another process has the folder's lock.
 """
 
-import hashlib
 import json
 import os
-import sys
 from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
@@ -26,39 +24,10 @@ class Program(NamedTuple):
 
     pid: int
     parent: int
-    is_test: bool = False
-    """Whether the process is a run of pytest, or was started by one."""
-    script: str = ""
-    digest: str = ""
-    """A digest of the script's file name and text.
-
-    Empty if there is no script file, or if the script is an installed tool that many programs use.
-    """
 
     def is_related_to(self, other: "Program") -> bool:
         """Return whether this program and ``other`` are the same process, or one has started the other."""
         return self.pid in (other.pid, other.parent) or self.parent == other.pid
-
-    def is_foreign_to(self, other: "Program") -> str:
-        """Return the evidence that this program and ``other`` belong to separate sites, or "" if there is none."""
-        if self.is_related_to(other):
-            return ""
-        if self.is_test != other.is_test:
-            return "one of the two is a test"
-        if self.digest and self.digest == other.digest and self.script != other.script:
-            return f"{self.script} is a copy of {other.script}"
-        return ""
-
-
-def own_program() -> Program:
-    """Return the `Program` of this process. This reads the main script from the disk."""
-    program = Program(os.getpid(), os.getppid(), "PYTEST_CURRENT_TEST" in os.environ)
-    with suppress(OSError):
-        script = Path(getattr(sys.modules.get("__main__"), "__file__", None) or "").resolve()
-        if not {"site-packages", "dist-packages"}.intersection(script.parts):
-            digest = hashlib.sha256(os.fsencode(script.name) + script.read_bytes()).hexdigest()
-            return program._replace(script=str(script), digest=digest)
-    return program
 
 
 class Site(NamedTuple):
@@ -70,6 +39,8 @@ class Site(NamedTuple):
     program: Program
     stores: Sequence[str] = ()
     """The ids of the directory's store and of the stores that were merged into it. Empty while there is no store."""
+    knows_stores: bool = False
+    """Whether the node held the directory when it started, so that empty ``stores`` mean that there is no store."""
 
 
 class Verdict(NamedTuple):
@@ -85,11 +56,9 @@ class Verdict(NamedTuple):
 def judge(own: Site, running: Sequence[Site]) -> Verdict:
     """Decide whether a node may join, given the sites of the group's running nodes.
 
-    Two stores are never merged. A directory without a store may be a new member, or a site that would read the real data and
-    take it along. So it joins only with the same parent folder as a running site, or with a related program.
-
-    A directory with a store is refused by running sites without one only on evidence, because they may be workers
-    that do not know their directory's store yet.
+    Two stores are never merged. A directory without a store may be a new member, or a site that would read the real
+    data and take it along. So whichever starts first, it belongs with another directory only if the two have the same
+    parent folder, or related programs.
 
     >>> real = Site("1", "/srv/shop/state", Program(10, 1), ["x"])
     >>> [judge(Site("2", path, Program(20, 1)), [real]).is_admitted for path in ("/srv/shop/b", "/srv/staging/state")]
@@ -100,12 +69,12 @@ def judge(own: Site, running: Sequence[Site]) -> Verdict:
         return Verdict(True)
     if own.stores and filled:
         return Verdict(False, filled[0])
-    if own.stores:
-        foreign = [site for site in running if own.program.is_foreign_to(site.program)]
-    else:
-        foreign = [] if any(own.program.is_related_to(site.program) for site in running) else list(running)
-    if foreign and all(Path(site.path).parent != Path(own.path).parent for site in running):
-        return Verdict(False, foreign[0])
+
+    # A worker that does not know its directory's store yet may turn out to have this one.
+    others = [site for site in running if site.knows_stores or not own.stores]
+    folder = Path(own.path).parent
+    if others and not any(own.program.is_related_to(one.program) or Path(one.path).parent == folder for one in running):
+        return Verdict(False, others[0])
     return Verdict(True, (filled or running)[0] if running and (own.stores or filled) else None)
 
 
@@ -117,16 +86,16 @@ class SiteFile:
         self._file: LockedFile | None = None
         self._site: Site | None = None
 
-    def enter(self, own: Site, *, knows_stores: bool) -> Verdict | None:
+    def enter(self, own: Site) -> Verdict | None:
         """Check whether the site ``own`` may join, publish the site if so, and return the verdict.
 
-        ``knows_stores`` is False if another worker has the directory open. In that case, the result is None if the
-        verdict depends on the directory's stores. Raises `StateError`.
+        The result is None if the verdict depends on the directory's stores, and ``own`` does not know them because
+        another worker has the directory open. Raises `StateError`.
         """
         try:
             with no_fork, closing(wait_for_lock(self._path.with_name("lock"))):
                 running = list(self._running())
-                if not knows_stores and running and all(site.key != own.key for site in running):
+                if not own.knows_stores and running and all(site.key != own.key for site in running):
                     return None
                 if (verdict := judge(own, running)).is_admitted:
                     self._publish(own)
@@ -144,7 +113,8 @@ class SiteFile:
             except BlockingIOError:
                 with suppress(FileNotFoundError, ValueError, LookupError, TypeError):
                     fields = json.loads(path.read_text().split("\n")[-2])
-                    yield Site(fields["key"], fields["path"], Program(*fields["program"]), fields["stores"])
+                    program = Program(*fields["program"][:2])  # another release may have more fields
+                    yield Site(fields["key"], fields["path"], program, fields["stores"], fields.get("knows_stores"))
 
     def _publish(self, site: Site) -> None:
         file = LockedFile(self._path)

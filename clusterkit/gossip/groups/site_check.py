@@ -2,9 +2,10 @@
 
 import asyncio
 import logging
+import os
 from functools import partial
 
-from clusterkit.disk.sites import Site, SiteFile, Verdict, own_program
+from clusterkit.disk.sites import Program, Site, SiteFile, Verdict
 from clusterkit.errors import ConfigError
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.runtime import in_thread, now, uninterrupted
@@ -19,7 +20,7 @@ _APART = "If they are separate sites, such as a test and a server, give each its
 async def check_site(file: SiteFile, directory: StateDirectory) -> None:
     """Raise `ConfigError` if this node must not join the nodes on its machine. Call it once the store is open."""
     assert directory.shared is not None
-    site = Site(directory.shared.key, str(directory.shared.path), await in_thread(own_program))
+    site = Site(directory.shared.key, str(directory.shared.path), Program(os.getpid(), os.getppid()))
     group, path = directory.shared.group, site.path
 
     # If another worker holds this directory, the verdict may have to wait until that worker is admitted or refused.
@@ -51,9 +52,8 @@ async def check_site(file: SiteFile, directory: StateDirectory) -> None:
         )
     else:
         raise ConfigError(
-            f"group {group!r} is running on this machine with the state directory {other.path}, and"
-            f" {site.program.is_foreign_to(other.program) or 'the two are in different folders'}."
-            f" With {path}, this node would share its data permanently."
+            f"group {group!r} is running on this machine with the state directory {other.path}. That and {path} are in"
+            " different folders, and would share their data permanently."
             f" {_APART}. If they belong together, give them the same state_dir, or directories in the same folder; a"
             " symbolic link is enough"
         )
@@ -61,4 +61,4 @@ async def check_site(file: SiteFile, directory: StateDirectory) -> None:
 
 @uninterrupted  # the thread publishes the site even if the caller is cancelled
 async def _enter(file: SiteFile, site: Site, directory: StateDirectory) -> Verdict | None:
-    return await in_thread(partial(file.enter, site._replace(stores=directory.stores), knows_stores=directory.keeps))
+    return await in_thread(partial(file.enter, site._replace(stores=directory.stores, knows_stores=directory.keeps)))

@@ -1,15 +1,18 @@
 """Sites of one group on one machine, each with its own state directory, are kept apart."""
 
 import asyncio
+import json
 import os
 import shutil
 import sys
 from asyncio.subprocess import PIPE
+from contextlib import closing
 
 import pytest
 
 from clusterkit import ConfigError, NoQuorum
-from clusterkit.disk.sites import Program
+from clusterkit.disk.local_group import LockedFile
+from clusterkit.disk.sites import Program, Site, SiteFile
 from clusterkit.gossip.groups import site_check
 from tests.integration.support.group_workers import Workers, contents, read_line, wait_until_replicated
 from tests.support.nodes import eventually
@@ -29,8 +32,8 @@ async def fill(workers, directory):
     return node
 
 
-def run_as(monkeypatch, pid, **fields):
-    monkeypatch.setattr(site_check, "own_program", lambda: Program(pid, 1, **fields))
+def run_as(monkeypatch, pid, parent=1):
+    monkeypatch.setattr(site_check, "Program", lambda *_: Program(pid, parent))
 
 
 async def test_two_directories_with_stores_are_not_merged(workers):
@@ -83,7 +86,8 @@ async def test_two_new_sites_in_different_folders_do_not_join(workers, monkeypat
 
 
 @pytest.mark.slow
-async def test_more_services_than_copies_restart_in_their_different_folders(workers, monkeypatch, tmp_path):
+@pytest.mark.parametrize("leave", [None, True])
+async def test_more_services_than_copies_restart_in_their_different_folders(workers, monkeypatch, tmp_path, leave):
     directories = [f"{name}/state" for name in "abcde"]
     for name in "abcde":
         (tmp_path / name).mkdir()
@@ -92,22 +96,44 @@ async def test_more_services_than_copies_restart_in_their_different_folders(work
     await wait_until_replicated(nodes[0])
     await eventually(lambda: all(node.ring.state_directory.stores for node in nodes))
     for pid, (node, directory) in enumerate(zip(nodes, directories, strict=True), 2):
-        await node.aclose()
+        await node.aclose(leave=leave)
         run_as(monkeypatch, pid)
-        assert await contents(await workers.node(directory)) == {"site": "one"}
+        nodes[pid - 2] = await workers.node(directory)
+        assert await contents(nodes[pid - 2]) == {"site": "one"}
+
+    # All stop, and the one that has stopped first starts first.
+    for node in nodes:
+        await node.aclose(leave=leave)
+    for pid, directory in enumerate(directories, 12):
+        run_as(monkeypatch, pid)
+        last = await workers.node(directory)
+    assert await contents(last) == {"site": "one"}
 
 
-async def test_a_site_with_a_store_does_not_join_a_new_directory_of_a_test(workers, monkeypatch):
+async def test_a_site_with_a_store_does_not_join_a_new_directory_in_another_folder(workers, monkeypatch):
     await (await fill(workers, "state")).aclose()
     await workers.node("elsewhere/state")
     run_as(monkeypatch, 0)
-    with pytest.raises(ConfigError, match="is a test"):
+    with pytest.raises(ConfigError, match="different folders"):
         await workers.node("state")
+
+
+def test_a_site_with_a_store_joins_a_worker_that_does_not_know_its_store_yet(tmp_path):
+    with closing(SiteFile(tmp_path, "1")) as first, closing(SiteFile(tmp_path, "2")) as second:
+        first.enter(Site("1", "/srv/web/state", Program(2, 1)))
+        assert second.enter(Site("2", "/srv/jobs/state", Program(3, 1), ["x"], knows_stores=True)).is_admitted
+
+
+def test_the_site_of_release_0_12_is_read(tmp_path):
+    site = {"key": "1", "path": "/srv/a/state", "program": [2, 1, False, "main.py", "9f"], "stores": ["x"]}
+    with closing(LockedFile(tmp_path / "site-1")) as file, closing(SiteFile(tmp_path, "2")) as own:
+        os.write(file.fileno(), f"{json.dumps(site)}\n".encode())
+        assert not own.enter(Site("2", "/srv/b/state", Program(3, 1), knows_stores=True)).is_admitted
 
 
 async def test_a_test_joins_the_server_that_it_has_started(workers, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(site_check, "own_program", lambda: Program(0, os.getpid()))
+        run_as(patch, 0, os.getpid())
         await fill(workers, "state")
     assert await contents(await workers.node("elsewhere/state")) == {"site": "state"}
 
@@ -185,7 +211,7 @@ async def test_services_in_different_folders_that_share_a_store_start_in_any_ord
         await asyncio.gather(*(node.aclose(leave=False) for node in nodes))
         nodes = []
         for pid, directory in enumerate(order, 2):
-            run_as(monkeypatch, pid, is_test=directory == "state")
+            run_as(monkeypatch, pid)
             nodes.append(await workers.node(directory))
         assert await contents(nodes[-1]) == {"site": "state"}
 
