@@ -99,6 +99,20 @@ def test_a_forgotten_member_that_still_runs_learns_that_it_was_removed() -> None
     assert mesh["a"].ring.entry("c").incarnation > mesh["a"].ring.clock().horizon
 
 
+def test_the_old_members_of_another_ring_are_removed_at_a_merge_and_can_join_again() -> None:
+    mesh = Mesh("a", "b")
+    come_and_go(mesh, 2 * KEPT)
+    mesh.wait(15)
+    mesh.start("x", 11)
+    mesh.link("x", "a")
+    mesh.wait(5)
+    assert mesh["x"].stopped is Verdict.REMOVED
+    mesh.kill("x")
+    join(mesh, "x", NOW)
+    mesh.wait(15)
+    assert mesh.views() == {name: dict.fromkeys("abx", State.ALIVE) for name in "abx"}
+
+
 def test_a_stale_peer_does_not_bring_a_forgotten_member_back() -> None:
     mesh = Mesh("a", "b", "c")
     cut_off_and_forget(mesh, "c")
