@@ -8,12 +8,14 @@ from typing import Protocol
 from clusterkit.errors import NoQuorum, StoreError
 from clusterkit.locks.client import LockClient
 from clusterkit.locks.record import LockRecord
-from clusterkit.locks.registers import ALL_KEYS, Registers, Versioned
+from clusterkit.locks.registers import ALL_KEYS, Registers, Versioned, ring_in
 from clusterkit.locks.session import within
 from clusterkit.runtime import gather_all
 
 AT_ONCE = 100
 """How many registers are read or changed concurrently."""
+RESTORED = "restored/"
+"""With a ring's id, the key of a register that has a value once the history in an archive was imported."""
 
 
 async def remember(registers: Registers, key: str, *, done: float | None = None, token: int = 0) -> None:
@@ -30,7 +32,7 @@ class _Locks(Protocol):
     """The methods of `clusterkit.locks.locks.Locks` that are used here."""
 
     async def client(self) -> LockClient: ...
-    async def prepare(self) -> LockClient: ...
+    async def prepare(self, *, is_backup: bool) -> LockClient: ...
     def keys(self, name: str) -> list[str]: ...
 
 
@@ -41,6 +43,7 @@ class LockHistory:
         self._locks = locks
         self._agree = agree
         self._timeout = timeout
+        self._is_importing = False
 
     async def check(self) -> None:
         """Raise `ConfigError` unless all members use the same safe lock backend."""
@@ -50,7 +53,7 @@ class LockHistory:
     async def done_jobs(self) -> AsyncIterator[list[tuple[str, float]]]:
         """Yield the completed run-once jobs in pages of (name, Unix time of completion). A page may be empty."""
         with suppress(NoQuorum, StoreError):  # a database that accepts no writes can still be exported
-            await self._locks.prepare()
+            await self._locks.prepare(is_backup=True)
         registers = (await self._locks.client()).registers
         found: set[str] = set()
         for prefix in self._locks.keys(""):
@@ -69,8 +72,17 @@ class LockHistory:
         """Make all later fencing tokens of a lock higher than ``token``. Existing requests keep their tokens."""
         await self._change(name, lambda registers, key: remember(registers, key, token=token))
 
+    async def finish_import(self) -> None:
+        """If an import has changed the history, admit the members that remember another backend."""
+        if self._is_importing:
+            registers, key = (await self._locks.client()).registers, RESTORED + ring_in(self._locks.keys("")[-1])
+            seen = await within(self._timeout, registers.read(key))
+            await within(self._timeout, registers.change(key, seen, b"1", durable=False))
+            self._is_importing = False
+
     async def _change(self, name: str, change: Callable[[Registers, str], Awaitable[None]]) -> None:
-        registers = (await self._locks.prepare()).registers
+        registers = (await self._locks.prepare(is_backup=True)).registers
+        self._is_importing = True
         for key in self._locks.keys(name):
             await within(self._timeout, change(registers, key))
 

@@ -27,7 +27,7 @@ from clusterkit.locks.machine_history import MachineRegisters
 from clusterkit.locks.record import LockRecord
 from clusterkit.locks.registers import HOME, Registers, Versioned, prefix_of
 from clusterkit.locks.session import Ticket
-from clusterkit.runtime import in_batches
+from clusterkit.runtime import in_batches, uninterrupted
 
 
 async def enter_both(
@@ -89,9 +89,16 @@ async def take_over(
     """
     verdict = b"keep" if await registers.keys(prefix_of(ring), 1) else b"import"
     if await _set_default(registers, f"imported/{ring}", verdict) == b"import":
-        async with aclosing((await open_file())[0]) as file:
-            records = await file.history(ring)
+        records = await _read_history(open_file, ring)
         await in_batches(AT_ONCE, (_merge(registers, key, seen) for key, seen in records.items()))
+
+
+@uninterrupted  # a thread opens the file, which would stay open after a cancellation
+async def _read_history(
+    open_file: Callable[[], Awaitable[tuple[MachineRegisters, str]]], ring: str
+) -> dict[str, Versioned]:
+    async with aclosing((await open_file())[0]) as file:
+        return await file.history(ring)
 
 
 async def _set_default(registers: Registers, key: str, value: bytes) -> bytes:
