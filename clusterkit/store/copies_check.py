@@ -59,7 +59,7 @@ class CopiesCheck:
     def __init__(self, kernel: Kernel, backend: Backend, tasks: Tasks, name: str, copies: int) -> None:
         self.has_passed = False
         self.orders: dict[object, bool] = {}
-        """The types whose named tuples `Store` has compared with the store's record, and whether it has recorded them."""
+        """For each type whose named tuples were compared with the store's record: whether they are recorded."""
         self._kernel = kernel
         self._backend = backend
         self._tasks = tasks

@@ -14,8 +14,8 @@ longer a member, or its address refuses a dial. Silence alone is no end, because
 There is no such `Lagged` if the peer's notes have arrived, or if it has crashed on a healthy link. Then its connection
 ends while it is not suspect, and the next dial soon shows that it has ended. A node that has just stalled cannot
 tell whether the link was healthy: the peer may have marked it down, and kept its messages in the outbox. Nor is a link
-healthy just after a reconnection. A machine that loses power and answers again before it is suspect resets the connection
-as a killed process does, so that counts as a crash on a healthy link.
+healthy just after a reconnection. A machine that loses power and answers again before it is suspect resets the
+connection as a killed process does, so that counts as a crash on a healthy link.
 """
 
 from collections.abc import Mapping

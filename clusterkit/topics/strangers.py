@@ -1,15 +1,16 @@
-"""Passes messages through the node's database to *strangers*: members that use it too, and that this node has never met.
+"""Passes messages through the node's database to *strangers*: its other users, which this node has never met.
 
 A member that was met has an outbox, which outlasts a split. So each message takes only one way to each member.
 
 A member's record in the database has a bit for each topic that it has subscribed to, and `subscribe` waits for that
-record. Bits are never cleared, so a record changes at most `_BITS` times. A publisher queues all its messages while there
-are strangers. It then reads the records, and only after that drops the messages that no stranger reads. So it sees every
-subscription that had begun before a message was published. The previous release sets no bits, and is sent nothing.
+record. Bits are never cleared, so a record changes at most `_BITS` times. A publisher queues all its messages while
+there are strangers. It then reads the records, and only after that drops the messages that no stranger reads. So it
+sees every subscription that had begun before a message was published. The previous release sets no bits, and is sent
+nothing.
 
 Nothing is answered. A batch that arrives after its publisher was met counts as lost, because later messages may have
-overtaken it. So do the messages that a publisher still has in its queue when it meets a stranger. A stranger whose record
-lapses may have ended with a queue too, which causes a `Lagged` on the topics that strangers have published here.
+overtaken it. So do the messages that a publisher still has in its queue when it meets a stranger. A stranger whose
+record lapses may have ended with a queue too, which causes a `Lagged` on the topics that strangers have published here.
 """
 
 from collections.abc import AsyncIterator, Callable

@@ -107,7 +107,7 @@ def input_names(kind: Any) -> dict[str, str]:
 def former_names(kind: Any, sent: Container[str]) -> dict[str, str]:
     """Return the missing fields of a pydantic class by the alias under which each was ``sent``.
 
-    A model that `prepares_input` has none: its own code may convert them, and `ModelInput` tries the aliases after that.
+    A model that `prepares_input` has none: its own code may convert them, and `ModelInput` then tries the aliases.
     """
     fields = getattr(kind, "__pydantic_fields__", {})
     aliases = {  # the first of its choices comes last, and so wins

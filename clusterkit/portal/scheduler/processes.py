@@ -439,5 +439,5 @@ def _rotate(path: Path, size: int) -> None:
     with path.open("r+b") as log:
         log.seek(-size, os.SEEK_END)
         tail = log.read(size)
-        log.truncate(0)  # at once, because what the worker writes after the read is lost
+        log.truncate(0)  # immediately, because what the worker writes after the read is lost
     path.with_name(f"{path.name}.1").write_bytes(tail)

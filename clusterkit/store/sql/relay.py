@@ -1,7 +1,7 @@
 """`Relay`: passes values through a database, to the nodes that share it but cannot be reached.
 
-A node writes each value into a store, as a short-lived key, and the other nodes watch those keys. They get the values of
-one writer once and in order, because the keys of a writer ascend, and a write is repeated until it has succeeded.
+A node writes each value into a store, as a short-lived key, and the other nodes watch those keys. They get the values
+of one writer once and in order, because the keys of a writer ascend, and a write is repeated until it has succeeded.
 """
 
 import asyncio
