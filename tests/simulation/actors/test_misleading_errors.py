@@ -51,7 +51,7 @@ def test_every_way_to_call_names_a_missing_decorator():
     run(scenario)
 
 
-def test_a_filled_field_is_named_once_and_the_advice_silences_that(caplog):
+def test_a_public_field_without_a_value_starts_empty_without_a_warning(caplog):
     class Lazy(GenServer):
         prices: dict[str, int]
         assigned: list[int]
@@ -81,9 +81,7 @@ def test_a_filled_field_is_named_once_and_the_advice_silences_that(caplog):
 
     with caplog.at_level(logging.WARNING):
         run(scenario)
-    [warning] = [message for message in caplog.messages if "hasattr" in message]
-    assert "Lazy.prices" in warning
-    assert "__init__" in warning
+    assert caplog.messages == []
 
 
 def test_a_call_without_time_blames_no_member():

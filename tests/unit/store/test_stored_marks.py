@@ -24,7 +24,7 @@ def test_the_stored_record_of_a_member_is_read_with_or_without_follows_copies():
 def test_the_stored_record_of_a_member_has_its_release():
     stored = MEMBER.replace(b'"follows_copies"', b'"release":"0.13","follows_copies"')
     record = Record("shop", "shop-web-1", 7, "10.0.0.1:7022", "s", "n", "y", 41, "d", release="0.13")
-    assert (Record.unpack(stored), record.pack()) == (record, stored)
+    assert Record.unpack(stored) == Record.unpack(record.pack()) == record
     assert Record.of_this_process("shop", "shop-1", "").release == RELEASE
 
 

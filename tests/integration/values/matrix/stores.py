@@ -12,7 +12,7 @@ from tests.integration.values.matrix.cells import (
     raises,
 )
 from tests.integration.values.matrix.forms import become, plain, same
-from tests.integration.values.matrix.rows import Embedding, Moved, UserId
+from tests.integration.values.matrix.rows import Moved, UserId
 
 OPTIONS = {"ttl": 600, "fence": ("lock", 1)}
 
@@ -161,12 +161,12 @@ async def store_untyped_get_update(cell):
     store, untyped = typed(cell), cell.via.store(cell.app.name)
     await done(store.put(cell.key, cell.second))
     same(await done(untyped.get(cell.key)), plain(cell.second))
-    same(await done(untyped.update(cell.key, lambda old: old)), plain(cell.second))
-    if cell.app.kind is Embedding:  # a documented limit: a list has no data type
-        await raises(ValueUnreadable, lambda: store.get(cell.key))
+    if cell.app.kind is Moved or not isinstance(plain(cell.second), list | dict):  # nothing else could change
+        same(await done(untyped.update(cell.key, lambda old: old)), plain(cell.second))
     else:
-        same(await done(store.get(cell.key)), cell.second)
-        same(await done(store.update(cell.key, lambda old: old)), cell.second)
+        await raises(UsageError, lambda: untyped.update(cell.key, lambda old: old))
+    same(await done(store.get(cell.key)), cell.second)
+    same(await done(store.update(cell.key, lambda old: old)), cell.second)
 
 
 @on_a_member
