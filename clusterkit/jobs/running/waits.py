@@ -112,7 +112,7 @@ class Children(Sleep):
 
     def result(self, step: Step, end: End) -> Any:
         """Return the result of the child, or the list of results."""
-        values = [self._results.unpack(result, step) for result in end.results]
+        values = [self._results.unpack(end.results[index], step, orders) for index, orders in enumerate(end.orders)]
         return values if step.kind == "map" else values[0]
 
 

@@ -166,7 +166,8 @@ class Children:
         for child in self._ids:
             if (record := self._ended[child]).state != DONE:
                 return End(at, error=self._error_of(child, record))
-        return End(at, tuple(self._ended[child].result for child in self._ids))
+        records = [self._ended[child] for child in self._ids]
+        return End(at, tuple(record.result for record in records), orders=tuple(record.orders for record in records))
 
     def _error_of(self, child: str, record: JobRecord) -> Exception:
         text = f"step {self._step.name!r}: child {child!r} ({record.name})"

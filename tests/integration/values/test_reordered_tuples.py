@@ -7,10 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from clusterkit import ConfigError, Node, NoQuorum, ValueUnreadable, connect, job, message, sync
+from clusterkit import ConfigError, Node, NoQuorum, ValueUnreadable, connect, current_job, job, message, sync
 from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.jobs.model import transitions
+from clusterkit.jobs.model.history import Step
 from clusterkit.jobs.model.records import FAILED, JobRecord, load
+from clusterkit.jobs.running.step_results import Results
 from clusterkit.testing import SimCluster
 from tests.integration.support.web_servers import isolate_group
 from tests.support.nodes import QUICK
@@ -189,6 +191,47 @@ async def test_a_result_whose_fields_have_moved_and_changed_is_unreadable(node):
     async with connect("shop") as client:
         with pytest.raises(ValueUnreadable, match="x, y"):
             await client.jobs.handle(handle.id, shift_of(point("y", "left"))).result()
+
+
+@pytest.mark.parametrize("is_annotated", [True, False])
+async def test_a_resumed_job_follows_the_order_of_its_stored_steps_and_children(settings, monkeypatch, is_annotated):
+    def program(kind):
+        monkeypatch.setitem(sys.modules, "shop", SimpleNamespace(Point=kind))
+        shift = shift_of(kind)
+
+        async def locate():
+            return kind(x=1, y=2)
+
+        locate.__annotations__ = {"return": kind} if is_annotated else {}
+
+        @job(name="route")
+        async def route() -> list[int]:
+            run = current_job()
+            start = await run.step("locate", locate)
+            end = await run.call("shift", shift, XY(x=3, y=3), steps=[XY(x=4, y=4)])
+            await run.wait("deploy")
+            return [start.x, start.y, end.x, end.y]
+
+        return route, shift
+
+    async with Node("shop", **settings) as node:
+        node.jobs.work(*(jobs := program(XY)))
+        handle = await node.jobs.enqueue(jobs[0])
+        while "deploy" not in [step.name for step in await handle.steps()]:
+            await asyncio.sleep(0.01)
+    async with Node("shop", **settings) as node:
+        node.jobs.work(*program(YX))
+        await node.jobs.handle(handle.id).send("deploy", None)
+        assert await node.jobs.handle(handle.id).result() == [1, 2, 7, 3]
+
+
+@pytest.mark.stored
+def test_a_stored_step_has_the_order_of_its_result():
+    def locate() -> YX: ...
+
+    later = {"orders": '{"shop.Point": ["x", "y"]}'}
+    step = Step.load("0/locate", [2, "locate", "step", 1.0, "", b"\x92\x01\x02", 0.0, "", "", 0, 0.0, later])
+    assert Results(locate).unpack(step.result, step) == YX(x=1, y=2)
 
 
 type Unresolved = list[Missing]  # noqa: F821
