@@ -16,8 +16,11 @@ from tests.integration.support.store_members import ROOT, release_environment, u
 from tests.support.marks import long
 
 RELEASE = "3a4a0656"  # 0.4.0, whose stored values must stay readable
-CORRECTED = re.compile(r"^(?!state|untyped_state).*(ZoneInfo\(|timezone\(|fold=|changed\(Rated)")
-"""The values that 0.4.0 changed everywhere but in saved state. The law of sent values covers them."""
+CORRECTED = re.compile(
+    r"(?!state|untyped_state).*(ZoneInfo\(|timezone\(|fold=|changed\(Rated)|(untyped_step of|moved) defaultdict\("
+)
+"""The values that 0.4.0 changed everywhere but in saved state, which the law of sent values covers, and the
+defaultdicts of steps without an annotation, which lost their factory and are now refused."""
 
 
 def observations(folder, seed, count):

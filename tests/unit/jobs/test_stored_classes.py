@@ -100,16 +100,17 @@ def test_of_two_classes_with_the_name_of_a_moved_one_the_module_of_the_step_deci
             Results(unannotated).unpack(step.result, step)
 
 
-def test_a_class_that_is_not_imported_yet_is_neither_imported_nor_mistaken_for_another(module_named):
+def test_a_class_that_is_not_imported_yet_is_neither_imported_nor_mistaken_for_another(module_named, caplog):
     results = Results(unannotated)
     payments = module_named("lazy_payments")
     outcome, grade = (results.pack(value, STEP) for value in (payments.Outcome.PAID, payments.Grade.HIGH))
+    assert "lazy_payments.Outcome and has imported that module itself" in caplog.text
     module_named("other_payments", keeps_files=True)
     with pytest.raises(FailJob, match="import lazy_payments") as caught:
         Results(unannotated).unpack(outcome.result, outcome)
     assert "rename" not in str(caught.value)
-    with pytest.raises(FailJob, match="lazy_payments.Grade, which is not loaded"):
-        Results(unannotated).unpack(grade.result, grade)
+    assert type(Results(unannotated).unpack(grade.result, grade)) is int
+    assert "lazy_payments.Grade, which is not loaded" in caplog.text
     assert "lazy_payments" not in sys.modules
     payments = import_module("lazy_payments")
     assert Results(unannotated).unpack(outcome.result, outcome) is payments.Outcome.PAID
@@ -121,3 +122,9 @@ def test_a_stored_model_may_have_a_field_that_its_class_has_lost(module_named):
     step = Results(unannotated).pack(shop.Bill(cents=5, note="late"), STEP)
     shop.Bill = create_model("Bill", __module__=shop.__name__, cents=(int, 0))
     assert Results(unannotated).unpack(step.result, step) == shop.Bill(cents=5)
+
+
+@pytest.mark.stored
+def test_a_defaultdict_that_a_step_has_stored_without_an_annotation_is_read():
+    step = STEP._replace(annotation="=collections:defaultdict", result=b"\x81\xa1k\x91\x01")
+    assert Results(unannotated).unpack(step.result, step) == {"k": [1]}
