@@ -1,11 +1,18 @@
 """The identity of a store: its name and its number of copies."""
 
+import logging
+from functools import partial
+
 from clusterkit.core.text import quoted, utf8_size
 from clusterkit.errors import ConfigError
 from clusterkit.store.protocol.placement import MAX_COPIES
+from clusterkit.system.logs import warn_once
 from clusterkit.values.typed import ValueType, value_type_of
 
+logger = logging.getLogger("clusterkit.store")
+
 MAX_NAME = 64  # bytes
+_DROPPED = "%.200r is stored, but this version of its model lacks it: a put without version= erases it"
 
 
 def check_store(name: str, copies: int) -> None:
@@ -24,4 +31,6 @@ def check_store_type(annotation: object, merge: object) -> ValueType | None:
     if kind is not None and kind.holds_secret:
         problem = "holds a pydantic secret, which an update without type= would replace with asterisks"
         raise ConfigError(f"the type {annotation!r:.80} {problem}: use str or bytes")
+    if kind is not None:
+        kind.on_dropped = partial(warn_once, logger, _DROPPED)  # no error, since that is how a field is removed
     return kind

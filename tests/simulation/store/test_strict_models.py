@@ -44,7 +44,7 @@ async def test_a_conditional_put_does_not_erase_data_in_an_unset_field(node, add
     assert item.value == {"ada": old(name="Ada")}
     await older.put("team", item.value, version=item.version)
     assert await newer.get("team") == stored
-    assert caplog.messages == []
+    assert ["User.orders" in text for text in caplog.messages] == [True]  # for `get`
     await newer.put("team", stored)
     with pytest.raises(Conflict):
         await older.put("team", item.value, version=item.version)
