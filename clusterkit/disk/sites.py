@@ -114,7 +114,9 @@ class SiteFile:
                 with suppress(FileNotFoundError, ValueError, LookupError, TypeError):
                     fields = json.loads(path.read_text().split("\n")[-2])
                     program = Program(*fields["program"][:2])  # another release may have more fields
-                    yield Site(fields["key"], fields["path"], program, fields["stores"], fields.get("knows_stores"))
+                    yield Site(
+                        fields["key"], fields["path"], program, fields["stores"], bool(fields.get("knows_stores"))
+                    )
 
     def _publish(self, site: Site) -> None:
         file = LockedFile(self._path)
