@@ -225,6 +225,12 @@ async def test_a_resumed_job_follows_the_order_of_its_stored_steps_and_children(
         assert await node.jobs.handle(handle.id).result() == [1, 2, 7, 3]
 
 
+def test_a_step_without_an_annotation_follows_the_order_of_a_tuple_in_its_message():
+    step = Results(lambda: None).pack(Stop(XY(1, 2), None), Step("locate", "step", 1.0))
+    step = step._replace(orders=step.orders.replace('"x", "y"', '"y", "x"'))
+    assert Results(lambda: None).unpack(step.result, step) == Stop(XY(2, 1), None)
+
+
 @pytest.mark.stored
 def test_a_stored_step_has_the_order_of_its_result():
     def locate() -> YX: ...
