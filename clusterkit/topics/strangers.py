@@ -64,7 +64,8 @@ class Strangers(Relay):
         self._has_met = has_met
         self._outbox = TopicOutbox(0, DATABASE)
         database.roster.on_lapse = report_lapse
-        super().__init__(node.store(RELAYED), "", lambda value: on_value(value, heard), report_lapse, node._tasks)  # noqa: SLF001
+        tasks = node._tasks  # noqa: SLF001 - hidden from programs
+        super().__init__(node.store(RELAYED), "", lambda value: on_value(value, heard), report_lapse, tasks)
 
     async def _watch(self, *arguments: Any, **options: Any) -> None:
         await self._database.roster.has_relayed.wait()  # a watch polls, and most clusters never have a stranger
