@@ -21,12 +21,14 @@ CORRECTED = re.compile(
 )
 """The values that 0.4.0 changed everywhere but in saved state, which the law of sent values covers, and the
 defaultdicts of steps without an annotation, which lost their factory and are now refused."""
+REMEDY = ("; rename the step (", "; restore its type, or rename the step to run it again (")
+"""The advice for a step's result that no longer fits, as 0.4.0 gave it and as it is today."""
 
 
 def observations(folder, seed, count):
     command = [sys.executable, Path(__file__).with_name("value_samples.py"), str(seed), str(count)]
     environment = os.environ | release_environment(folder) | {"PYTHONHASHSEED": "0"}
-    report = json.loads(subprocess.check_output(command, env=environment, timeout=600))
+    report = json.loads(subprocess.check_output(command, env=environment, timeout=600, text=True).replace(*REMEDY))
     assert Path(report["package"]).is_relative_to(folder / "clusterkit")
     return report["seen"]
 
