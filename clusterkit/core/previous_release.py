@@ -28,6 +28,9 @@ that reads stored data is not listed, because it stays.
     A holder of 0.12 ignores `Envelope.expires`, so the caller gives an expired call a timeout that has long passed.
 ``follows copies``
     0.12 keeps the identity of a replaced database for as long as a member's record lacks ``follows_copies``.
+``free by token``
+    0.12 lacks the request ``free_lock``, so the dashboard refuses to free a lock through such a member. Its handler
+    ``free`` takes no token, so a holder that has replaced another on the same node a moment ago is interrupted too.
 ``holder entry``
     0.12 records the coverage of alarms only while all holders announce 3. Afterwards any value but 2 will do.
 ``job request names``

@@ -16,6 +16,7 @@ WATCH = 1.02
 """The fraction of a lease for which an observer must see the same version before it may end a session."""
 RENEW = 0.2
 """The fraction of a lease after which it is renewed."""
+_MAX_OBSERVED = 10_000  # sessions; one that ends by itself may never be looked at again
 
 
 class Observer:
@@ -39,6 +40,8 @@ class Observer:
         seen, since = self._first.get(session, (-1, now))
         if seen != version:
             self._first[session] = version, now
+            if len(self._first) > _MAX_OBSERVED:
+                del self._first[next(iter(self._first))]
             return False
         return now - since >= lease * WATCH
 

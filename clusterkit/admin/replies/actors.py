@@ -1,7 +1,8 @@
 """The replies about actors, actors by key, services and pools."""
 
-from typing import Any, TypedDict, final
+from typing import Any, NotRequired, TypedDict, final
 
+from clusterkit.actors.running.load import ActorLoad
 from clusterkit.admin.replies.ring import NodeAddress
 
 
@@ -21,14 +22,19 @@ class ActorRow(TypedDict):
     age: float
 
 
-class ActorLoad(TypedDict):
-    """How busy an actor is. ``rate`` counts messages per second, and ``handler`` has run for ``busy_for`` seconds."""
+class PlainRow(ActorLoad):
+    """An actor of the program that has no key, with the name of its class."""
 
-    rate: float
-    handled: int
-    waiting: int
-    handler: str | None
-    busy_for: float | None
+    name: str
+    kind: str
+
+
+class PlainReport(TypedDict):
+    """The slowest and busiest ``rows`` of a member's ``actors`` without a key, of which ``slow`` have a slow handler."""
+
+    actors: int
+    slow: int
+    rows: list[PlainRow]
 
 
 class KeyRow(ActorLoad):
@@ -50,10 +56,15 @@ class GivenUpRow(TypedDict):
 
 @final
 class HostReport(TypedDict):
-    """The totals of one class on a member, and its busiest keys."""
+    """The totals of one class on a member, and its busiest keys.
+
+    ``slow`` counts all keys with a slow handler, and ``blocked`` all that keep crashing. Release 0.12 sends neither.
+    """
 
     member: str
     actors: int
+    slow: NotRequired[int]
+    blocked: NotRequired[int]
     rate: float
     bytes: int
     keys: list[KeyRow]

@@ -1,7 +1,6 @@
 """`Call` says which type of reply each request has."""
 
-from collections.abc import Callable, Mapping
-from dataclasses import fields
+from collections.abc import Callable
 from typing import Any, Literal, Protocol, cast, overload
 
 from clusterkit.admin.replies.actors import ActorRow, CallReport, ClassReport, PoolRow, ServiceRow, StateReport
@@ -116,8 +115,3 @@ class Call(Protocol):
 def typed_replies(method: Callable[..., Any]) -> Call:
     """Mark a method as a `Call`. This only informs type checkers."""
     return cast("Call", method)
-
-
-def read_as[T](kind: type[T], row: Mapping[str, Any]) -> T:
-    """Build the dataclass ``kind`` from a reply. Fields that the sender's release lacks get their defaults."""
-    return kind(**{field.name: row[field.name] for field in fields(cast("Any", kind)) if field.name in row})

@@ -44,6 +44,8 @@ REMEDIES = {
     "stores": "start the missing members; `clusterkit store recover` shows what else can be done",
 }
 """What to do about a failing row, by its name."""
+LOST_MEMBERS = "lost members"
+"""The name of a row whose problems every member reports alike."""
 LATE_ANSWER = "ask again; if it stays so, check whether that process is frozen, overloaded or cut off"
 """What to do if a member or a database has not answered in time."""
 ENCRYPTION_MISMATCH = "requires encryption, and"

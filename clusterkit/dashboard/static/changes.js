@@ -3,6 +3,7 @@
 import { h } from "./dom.js";
 import { refusal } from "./feed.js";
 import { capital, plural } from "./format.js";
+import { message } from "./widgets.js";
 
 const CHANGES = {
   retry: { label: "Retry", verb: "Retry job", effect: "The job is enqueued again with the same arguments." },
@@ -33,17 +34,20 @@ const CHANGES = {
   free: {
     label: "Free",
     verb: "Free lock",
-    effect: "Its holder is interrupted with LockLost, and the next waiter gets the lock.",
+    effect: "These holders are interrupted with LockLost, and the next waiter gets the lock.",
     harsh: true,
   },
 };
 const TOAST = 6000; // milliseconds
+const TIMEOUT = 40_000; // milliseconds, which is longer than the server waits for the cluster
 let toastTimer;
 
-export function changeButton(action, subject) {
+/** The server refuses the change unless the subject still has the `expected` fields. `detail` describes them. */
+export function changeButton(action, subject, expected = {}, detail = "") {
   const { label, verb } = CHANGES[action];
-  const attributes = { "data-key": action, "data-change": action, "data-subject": subject };
-  return h("button.button", { ...attributes, "aria-label": `${verb} ${subject}` }, label);
+  const button = h("button.button", { "data-key": action, "aria-label": `${verb} ${subject}` }, label);
+  Object.assign(button.dataset, { change: action, subject, expected: JSON.stringify(expected), detail });
+  return button;
 }
 
 /** A button for all jobs with a name and a state, either of which may be empty. `subject` describes them. */
@@ -54,14 +58,14 @@ export function changeAllButton(action, subject, name, state) {
 }
 
 /** Ask for confirmation, and make the change. Resolves when the server has answered. */
-export async function confirmChange({ change, subject, name, state }) {
+export async function confirmChange({ change, subject, expected, detail, name, state }) {
   const { verb, effect, harsh } = CHANGES[change];
   const dialog = document.getElementById("dialog");
   const back = h("button.button", { value: "", autofocus: true }, "Back");
   const confirm = h("button.button", { value: "yes", class: harsh ? "harsh" : "primary" }, verb);
   dialog.replaceChildren(
     h("h2", { id: "dialog-title" }, `${verb}?`),
-    h("p.subject", subject),
+    h("p.subject", subject, detail && h("small", detail)),
     h("p", effect),
     h("form", { method: "dialog" }, back, confirm),
   );
@@ -70,8 +74,10 @@ export async function confirmChange({ change, subject, name, state }) {
   await new Promise((resolve) => dialog.addEventListener("close", resolve, { once: true }));
   if (dialog.returnValue !== "yes") return;
   if (CHANGES[change].done) return changeAll(change, name, state);
-  const [answer, error] = await send(change, { subject });
-  toast(error ?? answer.message, error ? "fail" : "ok");
+  toast("Waiting for the cluster…", "", Infinity);
+  const [answer, error] = await send(change, { subject, expected: JSON.parse(expected) });
+  if (error) toast(error, "fail", 5 * TOAST);
+  else toast(answer.message, "ok");
 }
 
 /** Change many jobs, a batch in each request, and show the progress. */
@@ -94,13 +100,14 @@ async function changeAll(change, name, state) {
 
 /** Send a change, and return the answer or null, the error or null, and whether the outcome is unknown. */
 async function send(change, body) {
+  const options = { redirect: "manual", signal: AbortSignal.timeout(TIMEOUT) };
   try {
     // Behind a proxy without HTTPS, only this token shows the server that the change comes from its own page.
-    const given = await fetch("api/token", { redirect: "manual" });
+    const given = await fetch("api/token", options);
     if (!given.ok) return [null, capital(await refusal(given))];
     const headers = { "content-type": "application/json", "x-clusterkit-token": (await given.json()).token };
-    const request = { method: "POST", headers, redirect: "manual" };
-    const response = await fetch(`api/changes/${change}`, { ...request, body: JSON.stringify(body) });
+    const request = { ...options, method: "POST", headers, body: JSON.stringify(body) };
+    const response = await fetch(`api/changes/${change}`, request);
     if (response.ok) return [await response.json(), null];
     // 409 is an error of the cluster, which may come in the middle of a batch. So may the timeout of a proxy.
     return [null, capital(await refusal(response)), response.status === 409 || response.status >= 500];
@@ -111,7 +118,7 @@ async function send(change, body) {
 
 function toast(text, tone, shownFor = TOAST) {
   const place = document.getElementById("toast");
-  place.replaceChildren(h("p", { class: tone }, text));
+  place.replaceChildren(h("p", { class: tone }, message(text)));
   clearTimeout(toastTimer);
   if (shownFor < Infinity) toastTimer = setTimeout(() => place.replaceChildren(), shownFor);
 }

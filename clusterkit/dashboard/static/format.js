@@ -12,7 +12,7 @@ const orNone = (format) => (value) => (value === null || value === undefined ? N
 export const count = orNone((value) => whole.format(value));
 export const rate = orNone((value) => (value < 10 ? String(+value.toFixed(1)) : brief.format(Math.round(value))));
 export const percent = orNone((value) => `${(100 * value).toFixed(1)}%`);
-export const plural = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+export const plural = (number, noun, nouns = `${noun}s`) => `${count(number)} ${number === 1 ? noun : nouns}`;
 export const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 export const bytes = orNone((value) => {
@@ -44,6 +44,16 @@ export const clock = orNone((at) => {
 
 export const relative = (at, now) => (at > now + 1 ? `in ${duration(at - now)}` : `${duration(now - at)} ago`);
 
-export function names(list, limit = 3) {
-  return list.length > limit ? `${list.slice(0, limit).join(", ")} and ${list.length - limit} more` : list.join(", ");
+/** Join names, each once. `total` is their number if `list` has only some of them. */
+export function names(list, limit = 3, total = 0) {
+  const distinct = [...new Set(list)];
+  const shown = distinct.slice(0, limit);
+  const rest = Math.max(total, distinct.length) - shown.length;
+  return shown.join(", ") + (rest ? ` and ${count(rest)} more` : "");
 }
+
+/** Join the names of a list that the server may have cut. */
+export const namesOf = ({ rows, count: total }) => names(rows, Infinity, total);
+
+/** The start of a value that the server has formatted, as [text, whether it was cut]. */
+export const preview = ([text, isCut]) => (isCut ? `${text}…` : text);

@@ -4,7 +4,7 @@ import { h } from "./dom.js";
 import { capital, duration, names, plural } from "./format.js";
 import { icon } from "./icons.js";
 import { href } from "./route.js";
-import { card, muted, name } from "./widgets.js";
+import { card, empty, message, muted, name } from "./widgets.js";
 
 const TONES = { ok: "ok", warn: "warn", part: "unknown", fail: "fail" };
 const WORDS = { ok: "Fine", warn: "Warning", unknown: "Unknown", fail: "Failing" };
@@ -72,10 +72,17 @@ export function verdictOf(answer, outage) {
   }
   if (!health.data.well)
     return { tone: "unknown", title: "Health unknown", text: `${counted} Some cannot report.`, rows };
-  if (rows.length) return { tone: "warn", title: "Needs attention", text: `${counted} Work is held up or lost.`, rows };
+  if (rows.length) return { tone: "warn", title: "Needs attention", text: `${counted} ${concernOf(rows)}`, rows };
   const warnings = health.data.rows.filter((row) => row.state === "warn").length;
   const checks = warnings ? `${plural(warnings, "check")} with a warning.` : "All checks pass.";
   return { tone: "ok", title: "Healthy", text: `${counted} ${checks}`, rows };
+}
+
+function concernOf(rows) {
+  const lost = rows.find((row) => row.name === "lost members");
+  const work = rows.some((row) => row !== lost) && "Work is held up or lost.";
+  const members = lost && `${plural(lost.problems.length + lost.left_out, "member")} lost.`;
+  return [members, work].filter(Boolean).join(" ");
 }
 
 /** Return the tone of the worst trouble that a section of the page explains, if there is one. */
@@ -84,17 +91,13 @@ export function toneOfSection(verdict, section) {
   return row && (row.state === "fail" ? "fail" : "warn");
 }
 
-/** Format a text in which `commands` are quoted. */
-const withCommands = (text) =>
-  text.split(/`(clusterkit [^`]*)`/).map((part, index) => (index % 2 ? h("code", part) : part));
-
 export function problemText({ node, what, why, count, ago, command }) {
   const when = [count > 1 && `${count} times`, ago !== null && ago !== undefined && `${duration(ago)} ago`];
   const details = [why, ...when].filter(Boolean).join(" · ");
   return h(
     "div.problem",
-    h("p", h("strong", name(node), ":"), " ", h("bdi", withCommands(what))),
-    details && h("p.muted", h("bdi", details)),
+    h("p", h("strong", name(node), ":"), " ", h("bdi", message(what))),
+    details && h("p.muted", h("bdi", message(details))),
     command && h("code.command", command),
   );
 }
@@ -112,8 +115,8 @@ function rowName(row) {
 export function verdictBanner({ tone, title, text, rows }) {
   const lines = rows.flatMap((row) =>
     row.problems.length
-      ? row.problems.map((problem) => [row, problemText({ ...problem, command: null })])
-      : [[row, h("div.problem", h("p", withCommands(capital(row.text))))]],
+      ? grouped(row.problems).map((problem) => [row, problemText({ ...problem, command: null })])
+      : [[row, h("div.problem", h("p", message(capital(row.text))))]],
   );
   // Each row is shown once before any is shown twice.
   const firsts = lines.filter(([row], index) => lines[index - 1]?.[0] !== row);
@@ -122,7 +125,7 @@ export function verdictBanner({ tone, title, text, rows }) {
   return h(
     "section.verdict",
     { class: tone, "data-key": "verdict" },
-    h("header", icon(tone), h("div", h("h2", title), h("p", text))),
+    h("header", icon(tone), h("div", h("h2", title), h("p", message(text)))),
     lines.length > 0 &&
       h(
         "ul",
@@ -143,16 +146,22 @@ export function checksCard(health) {
       rowName(row),
       h(
         "div",
-        row.text && h("p.muted", withCommands(row.text)),
+        row.text && h("p.muted", message(row.text)),
         problems.slice(0, 5).map(problemText),
         more > 0 && muted(`and ${more} more`),
-        row.remedy && h("p", h("strong", "Fix:"), " ", withCommands(row.remedy)),
+        row.remedy && h("p", h("strong", "Fix:"), " ", message(row.remedy)),
       ),
     );
   };
   const age = health.age > 5 && muted(`${duration(health.age)} ago`);
   const rows = h("ul.checks", { class: health.stale && "stale" }, (health.data?.rows ?? []).map(line));
-  return card("Checks", age, health.data ? rows : h("p.empty", health.error ?? "Waiting for the members' reports."));
+  return card("Checks", age, health.data ? rows : empty(message(health.error ?? "Waiting for the members' reports.")));
+}
+
+/** Return the problems of one row of the status, like a list that the server has cut. */
+export function problemsOf({ health }, rowName) {
+  const { problems = [], left_out = 0 } = health.data?.rows.find((row) => row.name === rowName) ?? {};
+  return { rows: problems, count: problems.length + left_out };
 }
 
 /** Combine the problems that several members report in the same words. */

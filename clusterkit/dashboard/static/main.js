@@ -46,9 +46,15 @@ function draw() {
   }
 }
 
+/** Return the view that a URL leads to. A search or a job needs something to look for. */
+function viewFor(view, { key, id }) {
+  if (view === "job" && !id) return "jobs";
+  return Object.hasOwn(VIEWS, view) && (view !== "search" || key) ? view : "overview";
+}
+
 function navigate() {
   const { view, params } = currentRoute();
-  const known = Object.hasOwn(VIEWS, view) && (view !== "search" || params.key) ? view : "overview";
+  const known = viewFor(view, params);
   const isSameView = VIEWS[known] === VIEWS[feed.view];
   const isFirst = !feed.view;
   feed.follow(known, params);
@@ -60,13 +66,15 @@ function navigate() {
 const focusContent = () => document.querySelector("main").focus({ preventScroll: true });
 
 document.addEventListener("click", async (event) => {
+  // The second click of a double click must not answer the dialog that the first one has opened under the pointer.
+  if (event.detail > 1 && event.target.closest("dialog")) return event.preventDefault();
   const data = event.target.closest("button")?.dataset ?? {};
   if ("skip" in data) focusContent();
   if ("themeToggle" in data) {
     toggleTheme();
     draw();
   }
-  if ("change" in data) {
+  if ("change" in data && event.detail < 2) {
     await confirmChange({ ...data });
     feed.refresh();
   }
@@ -78,6 +86,7 @@ document.addEventListener("submit", (event) => {
   event.preventDefault();
   const query = new URLSearchParams(new FormData(event.target));
   if (query.has("id")) query.set("id", query.get("id").trim()); // in a key or a prefix, a space may be meant
+  if (query.get("id") === "") return;
   location.hash = `${target}${target.includes("?") ? "&" : "?"}${query}`;
 });
 

@@ -6,7 +6,7 @@ import { toneOfSection } from "./health.js";
 import { icon } from "./icons.js";
 import { href } from "./route.js";
 import { isDark } from "./theme.js";
-import { name, notice } from "./widgets.js";
+import { message, name, notice } from "./widgets.js";
 
 export const SECTIONS = ["overview", "actors", "stores", "topics", "locks", "jobs", "events"];
 
@@ -54,7 +54,7 @@ function topBar({ answer, outage, verdict }) {
 function outageNotice({ outage, now }) {
   const known = outage.age !== null;
   const age = known && h("strong", `This data is from ${clock(now - outage.age)}, ${duration(outage.age)} ago. `);
-  return h("div.outage", { "data-key": "outage" }, notice("warn", age, outage.why, " Trying again."));
+  return h("div.outage", { "data-key": "outage" }, notice("warn", age, message(outage.why), " Trying again."));
 }
 
 function body(view, page) {
@@ -66,7 +66,7 @@ function body(view, page) {
   const isTroubled = !page.outage && (reading?.error || reading?.stale);
   const hasContent = reading?.data || view.standsAlone;
   return [
-    isTroubled && notice(reading.data ? "warn" : "fail", why, " ", age),
+    isTroubled && notice(reading.data ? "warn" : "fail", message(why), " ", age),
     hasContent
       ? h(
           "div.stack",

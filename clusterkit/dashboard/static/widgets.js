@@ -1,7 +1,7 @@
 // The parts that the views are built from.
 
 import { h } from "./dom.js";
-import { count } from "./format.js";
+import { count, names } from "./format.js";
 import { icon } from "./icons.js";
 import { href } from "./route.js";
 
@@ -19,6 +19,21 @@ export const empty = (...text) => h("p.empty", text);
 export const notice = (tone, ...text) =>
   h("p.notice", { class: tone, "data-key": "notice" }, icon(tone), h("span", text));
 
+export const foot = (...text) => h("p.foot", text);
+
+/** A message of the cluster, in which backticks enclose code. */
+export const message = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h("code", part) : part));
+
+/** Say that the server has cut a list, if it has. `noun` is in the plural. */
+export function cutNote({ rows, count: total }, noun) {
+  return rows.length < total && foot(`${count(rows.length)} of ${count(total)} ${noun} are shown.`);
+}
+
+/** Say that a view lacks the part of some members, if it does. */
+export function silenceNotice(members, noun) {
+  return members.length > 0 && notice("warn", `The ${noun} of ${names(members, 8)} are missing: there was no report.`);
+}
+
 /** A count that is grey at zero, and otherwise has a tone. */
 export const tally = (value, tone) => h("span", { class: value ? tone : "muted" }, count(value));
 
@@ -28,8 +43,8 @@ export function bar(fraction) {
 }
 
 /**
- * A table. A column is [heading, function of a row, classes]: "number" aligns it to the right, "wide" hides it on a
- * phone, and "tight" keeps it on one line. `keyOf` identifies a row, so that its buttons stay with it.
+ * A table. A column is [heading, function of a row, classes]: "number" aligns it to the right, and "tight" keeps it
+ * on one line. `keyOf` identifies a row, so that its buttons stay with it. On a phone, each cell repeats its heading.
  */
 export function table(label, columns, rows, keyOf) {
   const shown = columns.filter(Boolean);
@@ -38,7 +53,7 @@ export function table(label, columns, rows, keyOf) {
     h(
       "tr",
       { "data-key": keyOf(row) },
-      shown.map(([, cell, kind]) => h("td", { class: kind }, cell(row))),
+      shown.map(([text, cell, kind]) => h("td", { class: kind, "data-heading": text || null }, cell(row))),
     );
   const content = h(
     "table",
@@ -65,8 +80,8 @@ export function facts(...items) {
 }
 
 /** A value that the server has formatted, as [text, whether it was cut]. */
-export function code([text, isCut]) {
-  const note = isCut && h("p.foot", `Only the first ${count(text.length)} characters are shown.`);
+export function code([text, isCut], part = "first") {
+  const note = isCut && foot(`Only the ${part} ${count([...text].length)} characters are shown.`);
   return [h("pre", { tabindex: 0 }, text), note];
 }
 

@@ -1,10 +1,9 @@
 """The message rates and the estimated memory of the running actors of one class."""
 
-from heapq import nlargest
 from itertools import islice
 from typing import Any
 
-from clusterkit.config import STUCK_AFTER
+from clusterkit.actors.running.load import Load
 from clusterkit.keyed.running.activation import Activation
 from clusterkit.runtime import paced
 
@@ -19,7 +18,7 @@ class Usage:
     def __init__(self, running: dict[str, Activation]) -> None:
         self._running = running
         self._average = 0
-        self._samples: list[tuple[float, dict[int, int]]] = []  # the last two: messages handled, by serial number
+        self._load = Load()
 
     async def sample(self, now: float) -> None:
         """Count the messages and the memory of all actors."""
@@ -27,7 +26,7 @@ class Usage:
         async for actor in paced([*self._running.values()]):
             handled[actor.mailbox.serial] = actor.handled
             size += _state_size(actor)
-        self._samples = [*self._samples[-1:], (now, handled)]
+        self._load.add_sample(now, handled)
         self._average = size // max(1, len(handled))
 
     def average_memory(self) -> int:
@@ -38,29 +37,18 @@ class Usage:
     def report(self, limit: int, now: float) -> dict[str, Any]:
         """Return totals, and details of the busiest actors. Actors with a slow handler come first."""
         actors = self._running.values()
-        busiest = nlargest(limit, actors, key=lambda actor: (self._rate(actor, now), actor.handled))
-        slow = [actor for actor in actors if actor.handling is not None and now - actor.since >= STUCK_AFTER]
-        slowest = nlargest(limit - limit // 4, slow, key=lambda actor: now - actor.since)
+        ranked, slow = self._load.rank(actors, limit, now)
         keys = [
             {
                 "key": actor.key,
-                "rate": self._rate(actor, now),
-                "handled": actor.handled,
-                "waiting": len(actor.mailbox),
+                **self._load.describe(actor, now),
                 "bytes": _state_size(actor),
                 "alarms": len(actor.state.alarms),
-                "handler": actor.handling,
-                "busy_for": None if actor.handling is None else now - actor.since,
             }
-            for actor in islice(dict.fromkeys([*slowest, *busiest]), limit)
+            for actor in ranked
         ]
-        rate = sum(self._rate(actor, now) for actor in actors)
-        return {"actors": len(actors), "rate": rate, "bytes": sum(map(_state_size, actors)), "keys": keys}
-
-    def _rate(self, actor: Activation, now: float) -> float:
-        """Return the messages per second since the sample before the last."""
-        since, handled = self._samples[0] if len(self._samples) == 2 else (actor.born, {})
-        return (actor.handled - handled.get(actor.mailbox.serial, 0)) / max(1.0, now - max(since, actor.born))
+        rate, size = sum(self._load.rate(actor, now) for actor in actors), sum(map(_state_size, actors))
+        return {"actors": len(actors), "slow": slow, "rate": rate, "bytes": size, "keys": keys}
 
 
 def _state_size(actor: Activation) -> int:

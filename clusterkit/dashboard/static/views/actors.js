@@ -1,22 +1,26 @@
 // Actors: the stuck, crashing and busiest ones, the keys of one class, and the saved state of one key.
 
 import { h } from "../dom.js";
-import { bytes, clock, count, duration, plural, rate, relative } from "../format.js";
-import { problemText } from "../health.js";
+import { bytes, clock, count, duration, namesOf, plural, rate, relative } from "../format.js";
+import { problemText, problemsOf } from "../health.js";
 import { href } from "../route.js";
 import {
   badge,
   bar,
   card,
   code,
+  cutNote,
   empty,
   facts,
   figures,
   finder,
+  foot,
   keyPager,
   link,
   muted,
   name,
+  notice,
+  silenceNotice,
   table,
   tally,
 } from "../widgets.js";
@@ -28,17 +32,19 @@ const who = (row) => [
   "key" in row ? link(row.key, "actor", { name: row.kind, key: row.key }) : name(row.name),
   h("small", name(row.kind)),
 ];
-const member = ["Member", (row) => name(row.member), "tight"];
+const member = ["Member", (row) => name(row.member)];
+const NO_PROBLEMS = { rows: [], count: 0 };
 
-function stuckCard(rows) {
+function stuckCard(stuck) {
   const columns = [
     ["Actor", who],
-    ["Member", (row) => name(row.member), "wide"],
+    member,
     ["Handler", (row) => h("code", row.handler)],
     ["Running for", (row) => badge("warn", duration(row.busy_for)), "number"],
-    ["Waiting", (row) => tally(row.waiting, "warn"), "number wide"],
+    ["Waiting", (row) => tally(row.waiting, "warn"), "number"],
   ];
-  return rows.length > 0 && card("Slow or stuck", null, table("Slow or stuck actors", columns, rows, idOf));
+  const list = table("Slow or stuck actors", columns, stuck.rows, idOf);
+  return stuck.count > 0 && card("Slow or stuck", null, list, cutNote(stuck, "slow actors"));
 }
 
 function crashCard(givenUp, problems) {
@@ -46,36 +52,36 @@ function crashCard(givenUp, problems) {
     ["Actor", who],
     ["Last error", (row) => h("bdi", row.reason)],
     ["Crashes", (row) => tally(row.crashes, "fail"), "number"],
-    ["Blocked for", (row) => duration(row.seconds), "number wide"],
+    ["Blocked for", (row) => duration(row.seconds), "number"],
   ];
   return (
-    givenUp.length + problems.length > 0 &&
+    givenUp.count + problems.count > 0 &&
     card(
       "Crashing",
       null,
-      problems.length > 0 &&
-        h(
-          "ul.problems",
-          problems.map((problem) => h("li", problemText(problem))),
-        ),
-      givenUp.length > 0 && table("Blocked actors", columns, givenUp, idOf),
+      h("ul.problems", problems.rows.map((problem) => h("li", problemText(problem)))),
+      cutNote(problems, "problems"),
+      givenUp.count > 0 && table("Blocked actors", columns, givenUp.rows, idOf),
+      cutNote(givenUp, "blocked actors"),
     )
   );
 }
 
-function busiestCard(rows) {
+function busiestCard(busiest) {
+  const { rows } = busiest;
   const most = Math.max(1, ...rows.map((row) => row.rate));
   const columns = [
     ["Actor", who],
     member,
-    ["Messages/s", (row) => [h("span.wide", bar(row.rate / most)), h("span.beside-bar", rate(row.rate))], "number"],
-    ["Handled", (row) => count(row.handled), "number wide"],
-    ["Waiting", (row) => tally(row.waiting), "number wide"],
+    ["Messages/s", (row) => [bar(row.rate / most), h("span.beside-bar", rate(row.rate))], "number"],
+    ["Handled", (row) => count(row.handled), "number"],
+    ["Waiting", (row) => tally(row.waiting), "number"],
   ];
   return card(
     "Busiest",
     null,
     rows.length ? table("Busiest actors", columns, rows, idOf) : empty("No actor is running."),
+    cutNote(busiest, "running actors"),
   );
 }
 
@@ -86,16 +92,20 @@ export const actors = {
       ["Class", (row) => link(row.name, "class", { name: row.name })],
       ["Running", (row) => count(row.actors), "number"],
       ["Messages/s", (row) => rate(row.rate), "number"],
-      ["State", (row) => bytes(row.bytes), "number wide"],
+      ["State", (row) => bytes(row.bytes), "number"],
     ];
+    const unsearched = `These lists lack the actors of ${plural(data.unsearched, "class", "classes")}.`;
     return [
+      silenceNotice(data.silent, "actors"),
+      data.unsearched > 0 && notice("unknown", `${unsearched} Open a class without figures to see its actors.`),
       stuckCard(data.stuck),
-      crashCard(data.given_up, answer.health.data?.rows.find((row) => row.name === "actors")?.problems ?? []),
-      data.classes.length > 0 &&
+      crashCard(data.given_up, problemsOf(answer, "actors")),
+      data.classes.count > 0 &&
         card(
           "Actors by key",
           null,
-          table("Classes", columns, data.classes, (row) => row.name),
+          table("Classes", columns, data.classes.rows, (row) => row.name),
+          cutNote(data.classes, "classes"),
         ),
       busiestCard(data.busiest),
     ];
@@ -108,13 +118,14 @@ export const actorClass = {
   render(data, { params }) {
     const item = (key) => h("li", { "data-key": key }, link(key, "actor", { name: params.name, key }));
     return [
+      silenceNotice(data.silent, "actors"),
       figures(
         ["Running", count(data.actors)],
         ["Messages per second", rate(data.rate)],
         ["State in memory", bytes(data.bytes)],
       ),
       stuckCard(data.stuck),
-      crashCard(data.given_up, []),
+      crashCard(data.given_up, NO_PROBLEMS),
       card(
         "Saved state",
         finder("Keys that start with", "class", { name: params.name }, "prefix", params.prefix),
@@ -136,8 +147,8 @@ export const actor = {
       ["Repeats", (alarm) => (alarm.period ? `every ${duration(alarm.period)}` : muted("no")), "tight"],
       ["Failures", (alarm) => tally(alarm.failures, "fail"), "number"],
     ];
-    const omitted = data.omitted.length > 0 && h("p.foot", `Too large to show: ${data.omitted.join(", ")}.`);
-    const more = data.more_alarms > 0 && h("p.foot", `And ${plural(data.more_alarms, "more alarm")}.`);
+    const omitted = data.omitted.count > 0 && foot(`Too large to show: ${namesOf(data.omitted)}.`);
+    const more = data.more_alarms > 0 && foot(`And ${plural(data.more_alarms, "more alarm")}.`);
     return [
       card(
         "Actor",

@@ -2,7 +2,7 @@
 
 import { h } from "../dom.js";
 import { clock, percent, plural } from "../format.js";
-import { card, empty, muted, name } from "../widgets.js";
+import { card, empty, foot, message, muted, name } from "../widgets.js";
 
 const service = (event) => [event.module, event.resource].filter(Boolean).join(" ");
 
@@ -35,7 +35,7 @@ export function eventList(events) {
       { "data-key": event.cursor },
       h("time", clock(event.at)),
       h("span.dot", { class: tone }),
-      h("p", h("strong", name(event.node)), " ", sentence(event), event.why && muted(" · ", h("bdi", event.why))),
+      h("p", h("strong", name(event.node)), " ", sentence(event), event.why && muted(" · ", h("bdi", message(event.why)))),
     );
   };
   return events.length ? h("ol.timeline", events.map(line)) : empty("Nothing has happened yet.");
@@ -44,5 +44,10 @@ export function eventList(events) {
 export const events = {
   section: "events",
   render: (data, { answer }) =>
-    card("Members, links and services", muted("as seen by ", name(answer.cluster.data.via)), eventList(data.events)),
+    card(
+      "Members, links and services",
+      muted("as seen by ", name(answer.cluster.data.via)),
+      eventList(data.events),
+      data.events.length === data.limit && foot(`Only the last ${data.limit} events are kept.`),
+    ),
 };

@@ -3,17 +3,25 @@
 import { changeAllButton, changeButton } from "../changes.js";
 import { jobCharts } from "../charts.js";
 import { h } from "../dom.js";
-import { NONE, capital, clock, count, duration, plural, relative } from "../format.js";
+import { NONE, capital, clock, count, duration, plural, preview, relative } from "../format.js";
+import { problemsOf } from "../health.js";
 import { href } from "../route.js";
 import {
-  badge, bar, card, code, empty, facts, finder, keyPager, link, muted, name, pager, table, tally,
+  badge, bar, card, code, cutNote, empty, facts, finder, foot, keyPager, link, muted, name, pager, table, tally,
 } from "../widgets.js";
 
-const TONES = { failed: "fail", running: "active", waiting: "", scheduled: "", done: "ok", cancelled: "", expired: "warn" };
-const ACTIONS = { failed: "retry", cancelled: "retry", expired: "retry", running: "cancel", waiting: "cancel", scheduled: "cancel" };
+const TONES = {
+  failed: "fail", running: "active", waiting: "", scheduled: "", done: "ok", cancelled: "", expired: "warn",
+};
+const ACTIONS = {
+  failed: "retry", cancelled: "retry", expired: "retry", running: "cancel", waiting: "cancel", scheduled: "cancel",
+};
 
 const stateBadge = (row) => badge(TONES[row.state], row.state);
-const action = (row) => ACTIONS[row.state] && changeButton(ACTIONS[row.state], row.id);
+
+/** A retry changes `enqueued_at`, so that field tells the run on the page from any later one. */
+const action = ({ state, id, name: job, enqueued_at }) =>
+  ACTIONS[state] && changeButton(ACTIONS[state], id, { enqueued_at }, `${job}, ${state}`);
 
 function progressOf({ state, progress }) {
   if (state !== "running" || !progress) return null;
@@ -39,28 +47,26 @@ function queuesOf(row) {
 }
 
 function countsCard(counts, { answer }) {
-  const ofState = (state, kind = "number") => [
-    capital(state),
-    (row) => tally(row[state], state === "failed" && "fail"),
-    kind,
-  ];
+  const ofState = (state) => [capital(state), (row) => tally(row[state], state === "failed" && "fail"), "number"];
+  const obstacle = (row) => obstacleOf(row) && h("small.warn", obstacleOf(row));
   const columns = [
-    ["Name", (row) => [link(row.name, "jobs", { name: row.name }), obstacleOf(row) && h("small.warn", obstacleOf(row))]],
-    counts.some(queuesOf) && ["Queues", (row) => (queuesOf(row) ? name(queuesOf(row)) : muted(NONE)), "wide"],
-    ofState("scheduled", "number wide"),
+    ["Name", (row) => [link(row.name, "jobs", { name: row.name }), obstacle(row)]],
+    counts.rows.some(queuesOf) && ["Queues", (row) => (queuesOf(row) ? name(queuesOf(row)) : muted(NONE))],
+    ofState("scheduled"),
     ofState("waiting"),
-    ofState("running", answer.may_change ? "number wide" : "number"),
-    ofState("done", "number wide"),
+    ofState("running"),
+    ofState("done"),
     ofState("failed"),
-    counts.some((row) => row.expired) && ofState("expired"),
-    ["Longest wait", (row) => (row.oldest_id ? duration(row.oldest_age) : muted(NONE)), "number wide"],
-    ["Workers", (row) => tally(row.workers), "number wide"],
+    counts.rows.some((row) => row.expired) && ofState("expired"),
+    ["Longest wait", (row) => (row.oldest_id ? duration(row.oldest_age) : muted(NONE)), "number"],
+    ["Workers", (row) => tally(row.workers), "number"],
     answer.may_change && ["", (row) => changeButton(row.paused ? "resume" : "pause", row.name), "number"],
   ];
   return card(
     "Jobs by name",
     null,
-    table("Jobs by name", columns, counts, (row) => row.name),
+    table("Jobs by name", columns, counts.rows, (row) => row.name),
+    cutNote(counts, "names"),
   );
 }
 
@@ -106,18 +112,18 @@ function listCard(data, { answer, params, now }) {
       capital(state),
     );
   const text = (row) => (row.waiting_for ? `Waiting for ${row.waiting_for}` : row.error);
-  const taskOf = (row) => row.task && h("small", name(row.task));
+  const taskOf = (row) => row.task && row.task !== row.name && h("small", name(row.task));
   const queueOf = (row) => row.queue && h("small", "queue ", name(row.queue));
   const note = (row) => progressOf(row) ?? (text(row) && h("bdi.preview", text(row)));
   const columns = [
     ["Job", (row) => [link(row.id, "job", { id: row.id }), h("small", name(row.name)), taskOf(row), queueOf(row)]],
     ["State", stateBadge, "tight"],
-    ["Progress or error", note, "wide third"],
-    ["Attempts", (row) => count(row.attempts), "number wide"],
-    ["Enqueued", (row) => relative(row.enqueued_at, now), "number wide"],
+    ["Progress or error", note, "third"],
+    ["Attempts", (row) => count(row.attempts), "number"],
+    ["Enqueued", (row) => relative(row.enqueued_at, now), "number"],
     answer.may_change && ["", action, "number"],
   ];
-  const hasExpired = data.state === "expired" || data.counts.some((row) => row.expired);
+  const hasExpired = data.state === "expired" || data.totals.expired > 0;
   const states = Object.keys(TONES).filter((state) => state !== "expired" || hasExpired);
   const search = finder("Find a job by its id", "job", {}, "id");
   const nothing = data.is_sorting ? "The jobs are being sorted by time. This happens once." : "There are no such jobs.";
@@ -134,16 +140,18 @@ function schedulesCard(schedules, more, { answer, params, now }) {
   const idle = (row) => (row.paused ? "paused" : row.saved || row.members ? "unknown" : "no member");
   const next = (row) =>
     row.next_at === null ? badge("warn", idle(row)) : [relative(row.next_at, now), h("small", clock(row.next_at))];
+  const button = (change, { name: schedule, job, expression, timezone }) =>
+    changeButton(change, schedule, { job, expression, timezone }, `${job}, ${expression}`);
   const actions = (row) =>
     !row.members && [
-      row.saved && [changeButton(row.paused ? "resume-schedule" : "pause-schedule", row.name), " "],
-      changeButton("remove-schedule", row.name),
+      row.saved && [button(row.paused ? "resume-schedule" : "pause-schedule", row), " "],
+      button("remove-schedule", row),
     ];
   const after = (schedule) => href("jobs", { ...params, schedule });
   const columns = [
     ["Schedule", (row) => [h("strong", name(row.name)), row.job !== row.name && h("small", name(row.job))]],
     ["Cron", (row) => [h("code", row.expression), h("small", row.timezone)], "tight"],
-    ["Last job", (row) => (row.last_id ? link(row.last_id, "job", { id: row.last_id }) : muted(NONE)), "wide"],
+    ["Last job", (row) => (row.last_id ? link(row.last_id, "job", { id: row.last_id }) : muted(NONE))],
     ["Next run", next, "number"],
     answer.may_change && schedules.some((row) => !row.members) && ["", actions, "number"],
   ];
@@ -158,18 +166,24 @@ function schedulesCard(schedules, more, { answer, params, now }) {
 function threadsCard(problems) {
   const columns = [
     ["Job", (row) => [h("bdi", row.what), h("small", row.why)]],
-    ["Worker", (row) => name(row.node), "tight"],
+    ["Worker", (row) => name(row.node)],
   ];
   return card(
     "Threads that keep running",
     null,
-    table("Threads", columns, problems, (row) => problems.indexOf(row)),
+    table("Threads", columns, problems.rows, (row) => problems.rows.indexOf(row)),
+    cutNote(problems, "threads"),
   );
 }
 
 function stepsCard({ steps, more }, now) {
   const child = ([id, state]) => h("small", link(id, "job", { id }), " ", h("span", { class: TONES[state] }, state));
   const counted = (counts) => Object.entries(counts).map(([state, number]) => `${count(number)} ${state}`);
+  const children = (row) => {
+    const listed = Object.entries(row.children);
+    const rest = Object.values(row.counts).reduce((sum, number) => sum + number, 0) - listed.length;
+    return [listed.map(child), rest > 0 && h("small", `and ${count(rest)} more`)];
+  };
   const outcome = (row) => {
     const error = row.error && h("bdi.preview.fail", row.error);
     const until = row.until && `Until ${clock(row.until)}`;
@@ -178,15 +192,16 @@ function stepsCard({ steps, more }, now) {
         name(row.job),
         `: ${counted(row.counts).join(", ") || NONE}`,
         (error || until) && h("small", error || until),
-        Object.entries(row.children).map(child),
+        children(row),
       ];
     if (error) return error;
-    return row.kind === "step" || row.has_result ? h("bdi.preview", row.result[0]) : until || muted("No value yet");
+    if (row.kind === "step" || row.has_result) return h("bdi.preview", preview(row.result));
+    return until || muted("No value yet");
   };
   const columns = [
     ["Step", (row) => [h("strong", name(row.name)), h("small", row.kind)]],
     ["Result or children", outcome],
-    ["Stored", (row) => relative(row.at, now), "number wide"],
+    ["Stored", (row) => relative(row.at, now), "number"],
   ];
   return card(
     "Steps",
@@ -195,20 +210,20 @@ function stepsCard({ steps, more }, now) {
   );
 }
 
+const retryHint = (command) => foot("This page is read-only. To retry the job, run ", h("code.command", command));
+
 export const jobs = {
   section: "jobs",
   trail: (params) => (params.name ? [[params.name]] : []),
   render(data, page) {
-    const only = page.params.name;
-    const counts = data.counts.filter((row) => !only || row.name === only);
-    const schedules = data.schedules.filter((row) => !only || row.job === only);
-    if (!counts.length && !schedules.length && !data.jobs.length)
+    const { counts, schedules } = data;
+    if (!counts.count && !schedules.length && !data.jobs.length)
       return card("Jobs", null, empty("There are no jobs or schedules."));
-    const threads = page.answer.health.data?.rows.find((row) => row.name === "job threads")?.problems ?? [];
+    const threads = problemsOf(page.answer, "job threads");
     return [
-      threads.length > 0 && threadsCard(threads),
+      threads.count > 0 && threadsCard(threads),
       data.history && chartsOf(data.history),
-      counts.length > 0 && countsCard(counts, page),
+      counts.count > 0 && countsCard(counts, page),
       (schedules.length > 0 || page.params.schedule) && schedulesCard(schedules, data.more_schedules, page),
       listCard(data, page),
     ];
@@ -219,6 +234,7 @@ export const job = {
   section: "jobs",
   trail: (params) => [[params.id ?? ""]],
   render(data, { answer, now }) {
+    if (data.is_missing) return card("Job", null, empty("There is no job with this id. It may have been purged."));
     const moment = (at) => at && [clock(at), muted(` · ${relative(at, now)}`)];
     return [
       card(
@@ -226,11 +242,11 @@ export const job = {
         answer.may_change && action(data),
         facts(
           ["Name", link(data.name, "jobs", { name: data.name })],
-          ["Task", data.task && name(data.task)],
+          ["Task", data.task && data.task !== data.name ? name(data.task) : null],
           ["State", stateBadge(data)],
           ["Waiting for", data.waiting_for && h("bdi", data.waiting_for)],
           ["Progress", progressOf(data)],
-          ["Error", data.error && h("bdi.fail", data.error.slice(0, 1000))],
+          ["Error", data.error && h("bdi.fail", data.error)],
           ["Attempts", count(data.attempts)],
           ["Queue", data.queue && name(data.queue)],
           ["Priority", data.priority || null],
@@ -245,9 +261,10 @@ export const job = {
           ["Started", moment(data.started_at)],
           ["Finished", moment(data.finished_at)],
         ),
+        !answer.may_change && ACTIONS[data.state] === "retry" && retryHint(data.retry_command),
       ),
       data.steps.length > 0 && stepsCard(data, now),
-      data.traceback && card("Traceback", null, code([data.traceback, false])),
+      data.traceback && card("Traceback", null, code(data.traceback, "last")),
       data.args && card("Arguments", null, code(data.args)),
       data.kwargs && card("Keyword arguments", null, code(data.kwargs)),
       data.result && card("Result", null, code(data.result)),

@@ -6,7 +6,7 @@ import { bytes, duration, percent, plural, rate } from "../format.js";
 import { checksCard, stateOf, verdictBanner } from "../health.js";
 import { ring } from "../ring.js";
 import { href } from "../route.js";
-import { badge, card, empty, finder, link, muted, name, table } from "../widgets.js";
+import { badge, card, empty, finder, foot, link, message, muted, name, table } from "../widgets.js";
 import { eventList } from "./events.js";
 import { ACTOR_STORE, holders, rolesOf } from "./stores.js";
 
@@ -54,7 +54,7 @@ function searchResult(found, places, chosen, page) {
     : found.unsearched
       ? `${plural(found.unsearched, "more store")} not searched. Open a store to look there.`
       : !found.places.length && "No store has this key, and no actor has saved state under it.";
-  return [note && h("p.foot", note), h("ul.places", places.map(line))];
+  return [note && foot(message(note)), h("ul.places", places.map(line))];
 }
 
 function ringCard(members, data, page) {
@@ -63,11 +63,12 @@ function ringCard(members, data, page) {
   const places = found ? placesOf(found, key) : [];
   const chosen = places.find((place) => place.id === show) ?? places[0];
   const up = members.filter((member) => member.tone === "ok").length;
+  const roles = chosen?.roles.size ? chosen.roles : null;
   return card(
     "Hash ring",
     finder("Find a key", "search", {}, "key", key),
     members.length
-      ? ring(familiesOf(members).flat(), chosen?.roles.size ? chosen.roles : null, [`${up}/${members.length}`, "members up"])
+      ? ring(familiesOf(members).flat(), roles, [`${up}/${members.length}`, "members up"])
       : empty("This node is not in a ring."),
     found
       ? searchResult(found, places, chosen, page)
@@ -95,8 +96,8 @@ function membersCard(members, { figures }) {
     ],
     ["Share", (member) => percent(member.share), "number"],
     ["Calls/s", (member) => rate(figure(member, "calls")), "number"],
-    ["CPU", (member) => percent(figure(member, "cpu")), "number wide"],
-    ["Memory", (member) => bytes(figure(member, "memory") || null), "number wide"],
+    ["CPU", (member) => percent(figure(member, "cpu")), "number"],
+    ["Memory", (member) => bytes(figure(member, "memory") || null), "number"],
   ];
   const rank = (family) => Math.min(...family.map((member) => RANKS[member.tone]));
   const worstFirst = familiesOf(members)

@@ -1,22 +1,26 @@
 // Stores: their replication, the keys of one store, and the value of one key.
 
 import { h } from "../dom.js";
-import { count, duration, names, plural } from "../format.js";
+import { count, duration, names, plural, preview } from "../format.js";
 import { stateOf } from "../health.js";
 import { href } from "../route.js";
 import {
   bar,
   card,
   code,
+  cutNote,
   empty,
   facts,
   figures,
   finder,
+  foot,
   keyPager,
   link,
+  message,
   muted,
   name,
   notice,
+  silenceNotice,
   table,
   tally,
 } from "../widgets.js";
@@ -84,23 +88,24 @@ function storeName({ name: store }) {
 
 export const stores = {
   section: "stores",
-  render({ status, holdings, stores: list, more, stores_error: error }) {
+  render({ status, holdings, silent, stores: list, stores_error: error }) {
     if (!status.used) return card("Stores", null, empty("No member has used a store yet."));
     const held = Object.entries(holdings).map(([member, holding]) => ({ member, ...holding }));
     const isReplicated = held.length > 0 || status.partitions !== 1; // a database counts as one partition
     const most = Math.max(1, ...held.map((row) => row.keys));
     const memberColumns = [
       ["Member", (row) => h("strong", name(row.member))],
-      ["Keys", (row) => [h("span.wide", bar(row.keys / most)), h("span.beside-bar", count(row.keys))], "number"],
+      ["Keys", (row) => [bar(row.keys / most), h("span.beside-bar", count(row.keys))], "number"],
       ["Partitions", (row) => count(row.partitions), "number"],
       ["Leads", (row) => count(row.partitions_led), "number"],
     ];
     const storeColumns = [["Store", storeName], isReplicated && ["Copies", (row) => count(row.copies), "number"]];
     return [
       replication(status, isReplicated),
+      isReplicated && silenceNotice(silent, "replicas"),
       figures(
         [status.unavailable ? "Available keys" : "Keys", count(status.keys) + (status.more_keys ? "+" : "")],
-        !isReplicated && ["Stores", count(list.length)],
+        !isReplicated && ["Stores", count(list.count)],
         isReplicated && ["Under-replicated partitions", tally(status.under_replicated, "warn")],
         isReplicated && ["Moving partitions", tally(status.moving)],
         isReplicated && ["Unavailable partitions", tally(status.unavailable, "fail")],
@@ -110,9 +115,10 @@ export const stores = {
         card(
           "Stores",
           null,
-          list.length ? table("Stores", storeColumns, list, (row) => row.name) : !error && empty("No store has keys."),
-          error && h("p.foot", `The stores cannot be listed now: ${error}.`),
-          more && h("p.foot", `Only the first ${list.length} stores are listed.`),
+          list.count > 0 && table("Stores", storeColumns, list.rows, (row) => row.name),
+          !list.count && !error && empty("No store has keys."),
+          error && foot(message(`The stores cannot be listed now: ${error}.`)),
+          cutNote(list, "stores"),
         ),
         held.length > 0 &&
           card(
@@ -131,7 +137,7 @@ export const keys = {
   render({ items, more }, { params }) {
     const columns = [
       ["Key", ([key]) => link(key, "value", { store: params.store, key })],
-      ["Value", ([, [text, isCut]]) => h("code.preview", text, isCut && "…"), "half"],
+      ["Value", ([, shown]) => h("code.preview", preview(shown)), "half"],
     ];
     return card(
       "Keys",
