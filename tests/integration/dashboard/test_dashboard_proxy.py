@@ -1,18 +1,22 @@
-"""The dashboard behind a proxy without HTTPS, and the command's dashboard when its members are replaced."""
+"""The dashboard behind proxies without HTTPS, and the command's dashboard when its members are replaced."""
 
 import asyncio
 import re
+import shutil
 
 import httpx
 import pytest
+from starlette.applications import Starlette
+from starlette.routing import Mount
 
 import clusterkit
 from clusterkit.cli.run import dashboard as command
 from clusterkit.cli.run.http import HttpServer
 from clusterkit.dashboard.cluster import Cluster, StatusSettings
+from clusterkit.testing.ports import hold_port
 from tests.conftest import COOKIE, eventually
 from tests.integration.dashboard.test_dashboard_access import client_of, members_at
-from tests.integration.dashboard.test_dashboard_page import go, opened
+from tests.integration.dashboard.test_dashboard_page import go, opened, shows
 from tests.integration.support import browser
 from tests.support.relay import Relay
 
@@ -85,6 +89,62 @@ async def test_a_browser_frees_a_lock_through_a_proxy_that_drops_the_port(start_
         await server.aclose()
     # uvicorn does not cancel the keep-alive timer of a connection that was reset, and the check for leaks would find it.
     await eventually(lambda: "timeout_keep_alive" not in repr(asyncio.get_running_loop()._scheduled), timeout=30)
+
+
+NGINX = """
+daemon off; master_process off; pid nginx.pid; error_log stderr;
+events {}
+http {
+    access_log off;
+    client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
+    server {
+        listen 127.0.0.1:%d;
+        location /ops/ {
+            proxy_pass http://127.0.0.1:%d/;
+            proxy_set_header Host $host;
+        }
+    }
+}
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(3 * browser.TIMEOUT)
+@pytest.mark.skipif(not (browser.CHROMIUM and shutil.which("nginx")), reason="apt-get install chromium nginx")
+async def test_a_browser_uses_the_page_behind_nginx_with_a_path_prefix(start_node, tmp_path):
+    node = await start_node("a")
+    app = clusterkit.dashboard.app(node, authorize=anyone, allow_changes=True)
+    server = HttpServer(Starlette(routes=[Mount("/cluster", app)]), "127.0.0.1", 0)
+    with hold_port() as held:
+        port = held.getsockname()[1]
+        (tmp_path / "nginx.conf").write_text(NGINX % (port, await server.start()))
+        nginx = await asyncio.create_subprocess_exec("nginx", "-p", tmp_path, "-c", "nginx.conf", "-e", "stderr")
+        try:
+            await eventually((tmp_path / "nginx.pid").exists, timeout=browser.TIMEOUT)
+            async with browser.chromium(tmp_path / "browser") as chromium:
+                page = await opened(chromium, f"http://127.0.0.1:{port}/ops/cluster/")
+                await go(page, "locks")
+
+                async def hold_until_freed():
+                    async with node.lock("invoice"):
+                        await page.click("[data-change=free]")
+                        await page.click("dialog [value=yes]")
+                        await asyncio.sleep(browser.TIMEOUT)
+
+                with pytest.raises(clusterkit.LockLost):
+                    await hold_until_freed()
+                await shows(page, "was freed", "#toast")
+                paths = await page.run(
+                    "performance.getEntriesByType('resource').map(one => new URL(one.name).pathname)"
+                )
+                assert [path for path in paths if not path.startswith("/ops/cluster/")] == []
+                assert await page.run("errors") == []
+        finally:
+            nginx.terminate()
+            await nginx.wait()
+            await app.aclose()
+            await server.stop(0.5)
+            await server.aclose()
 
 
 async def test_all_members_are_replaced_before_a_tab_is_opened(start_node, monkeypatch):

@@ -53,6 +53,17 @@ class Page:
                 await asyncio.sleep(0.05)
             return value
 
+    async def click(self, selector: str, count: int = 1) -> None:
+        """Click an element with the mouse. A ``count`` of 2 makes this the second click of a double click."""
+        element = f"document.querySelector({json.dumps(selector)})"
+        await self.until(f"Boolean({element})")
+        box = await self.run(
+            f"{element}.scrollIntoView({{block: 'center'}}); {element}.getBoundingClientRect().toJSON()"
+        )
+        place = {"x": box["x"] + box["width"] / 2, "y": box["y"] + box["height"] / 2}
+        for kind in ("mousePressed", "mouseReleased"):
+            await self.do("Input.dispatchMouseEvent", type=kind, button="left", clickCount=count, **place)
+
     async def picture(self, path: Path) -> None:
         """Save a picture of the page as PNG."""
         path.write_bytes(b64decode((await self.do("Page.captureScreenshot"))["data"]))
