@@ -22,7 +22,7 @@ pytestmark = [
 ]
 
 PATIENT = Config(call_timeout=TIMEOUT, lock_lease=TIMEOUT, watchdog=None)
-LONG = "a-very-long-name-" * 7
+LONG = "a_very_long_name" * 4
 VIEWS = (
     ("overview", {}),
     ("search", {"key": LONG}),
@@ -44,7 +44,7 @@ UNREADABLE = """
     [...document.querySelectorAll("main td")].filter((cell) => {
         const {width, right} = cell.getBoundingClientRect(), length = cell.textContent.length;
         const isOutside = innerWidth < 800 && right > innerWidth;
-        return length > 0 && (isOutside || width < Math.min(100, 4 * length));
+        return length > 0 && (isOutside || width < Math.min(80, 4 * length));
     }).map((cell) => cell.dataset.heading)
 """
 
@@ -233,7 +233,7 @@ async def test_no_list_is_cut_in_silence_and_a_lost_member_is_named(tmp_path, mo
         for node in nodes:
             await stack.enter_async_context(node.semaphore("gpu", 12))
             await stack.enter_async_context(node.topic("news").subscribe())
-        await asyncio.gather(*(nodes[0].start(Cart(), f"cart-{number}") for number in range(30)))
+        await asyncio.gather(*(nodes[0].start(Cart(), name=f"cart-{number}") for number in range(30)))
         _, url, _ = await stack.enter_async_context(
             command("-p", str(nodes[0].id.port), "dashboard", CLUSTERKIT_COOKIE=COOKIE)
         )

@@ -32,6 +32,12 @@ async def states(page: Page) -> dict[str, str]:
     return dict(await page.run(rows))
 
 
+async def press_start(page: Page) -> str:
+    """Submit the form, and return what the page says about the outcome."""
+    await page.run("start.requestSubmit()")
+    return await page.until("!notice.textContent.startsWith('Waiting') && notice.textContent")
+
+
 async def unnamed(page: Page) -> list[Any]:
     """What a screen reader could not name."""
     nodes = (await page.do("Accessibility.getFullAXTree"))["nodes"]
@@ -84,7 +90,7 @@ async def test_the_page_asks_for_the_token(tmp_path: Path) -> None:
         page = await browser.open(url)
         await page.until("typeof login == 'object' && !login.hidden")
         await page.run("token.value = 'wrong'; login.requestSubmit()")
-        await page.until("summary.textContent.includes('wrong')")
+        await page.until("stale.textContent.includes('wrong') && !login.hidden")
         await page.run(f"token.value = '{token}'; login.requestSubmit()")
         await page.until("login.offsetHeight == 0 && task.options.length == 3")
         await page.run("task.value = 'resize'; start.requestSubmit()")
@@ -126,8 +132,8 @@ async def test_start_creates_one_set_of_the_chosen_task(tmp_path):
 
 
 async def test_the_page_marks_its_data_as_stale_while_the_portal_is_frozen(tmp_path, monkeypatch):
-    monkeypatch.setenv("CLUSTERKIT_COOKIE", new_cookie())
-    (tasks := tmp_path / "tasks.toml").write_text('[tasks.resize]\ncommand = ["sleep", "600"]\n')
+    monkeypatch.setenv("CLUSTERKIT_COOKIE", await new_cookie())
+    (tasks := tmp_path / "tasks.toml").write_text('[resize]\ncommand = ["sleep", "600"]\n')
     portal = await Portal.open("a")
     options = "--portal", portal.keys, "--tasks", str(tasks), "--state-dir", str(tmp_path / "agent")
     agent = await Program.start("agent", "one", *options)
@@ -146,13 +152,15 @@ async def test_the_page_marks_its_data_as_stale_while_the_portal_is_frozen(tmp_p
             await page.run("task.value = 'resize'; start.requestSubmit()")
             await page.until("notice.textContent.startsWith('No answer')")
 
-            # The request that timed out is still carried out, and so the second try adds nothing.
+            # The request that timed out may still be carried out. The host's lease has ended, so a try can be refused.
             portal.process.send_signal(signal.SIGCONT)
-            await page.until("stale.hidden && hosts.children.length == 1")
-            await page.run("start.requestSubmit()")
-            await page.until("notice.textContent.includes('created')")
+            await page.until("stale.hidden")
+            async with asyncio.timeout(TIMEOUT):
+                while "created" not in (told := await press_start(page)):
+                    assert "no host has" in told or "Portal" in told
+                    await asyncio.sleep(0.5)
             await page.until("document.querySelectorAll('.state.running').length >= 2")
-            assert len((await portal.ask("manage/workers"))["workers"]) == 2
+            assert len((await portal.ask("/manage/workers"))["workers"]) == 2
     finally:
         portal.process.send_signal(signal.SIGCONT)
         await agent.end()

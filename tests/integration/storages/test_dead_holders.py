@@ -29,7 +29,9 @@ async def listed_by_command(node):
     )
     printed, errors = await process.communicate()
     assert process.returncode == 0, errors
-    return {lock["name"]: [holder["node"] for holder in lock["holders"]] for lock in json.loads(printed)["locks"]}
+    return {
+        lock["name"]: [holder["node"] for holder in lock["holders"]] for lock in json.loads(printed)["data"]["locks"]
+    }
 
 
 @pytest.mark.parametrize("backend", ["file", "sqlite", "postgresql", "etcd", "voters"])

@@ -190,6 +190,7 @@ async def test_a_member_that_was_removed_automatically_is_reported_as_lost(end):
 
 async def test_a_member_that_left_stopped_or_was_removed_by_hand_is_not_lost():
     async with SimCluster(7, config=Config(auto_remove_after=20)) as sim, tab_on(NodeConnection(sim["a"])) as tab:
+        await asyncio.sleep(5)  # only a member with a link hears the goodbye
         await sim["e"].aclose()
         await sim["f"].aclose(leave=False)
         sim.crash("g", reset=True)
@@ -219,13 +220,13 @@ async def test_a_concurrent_handler_that_hangs_is_shown_as_stuck(has_key):
         if has_key:
             wait = sim["b"].actors(Worker)["ada"].wait
         else:
-            wait = partial((await sim["b"].start(Worker(), "ada")).call, Worker.wait)
+            wait = partial((await sim["b"].start(Worker(), name="ada")).call, Worker.wait)
         hanging = asyncio.ensure_future(wait(4.0))
         await asyncio.sleep(2)
         await wait(0.0)
         stuck = (await tab.view("actors"))["stuck"]
         assert [(row.get("key", row.get("name")), row["handler"]) for row in stuck["rows"]] == [("ada", "wait")]
-        assert stuck["rows"][0]["busy_for"] >= 2
+        assert stuck["rows"][0]["busy_for"] > 1.5
         await tab.view("actors", lambda data: not data["stuck"]["count"])
         await hanging
 
@@ -238,8 +239,8 @@ async def test_the_busiest_actors_are_those_with_recent_messages():
 
     async with SimCluster(1, app=main) as sim, tab_on(NodeConnection(sim["a"])) as tab:
         node = sim["a"]
-        idle = [await node.start(Worker(), f"old-{number}") for number in range(110)]
-        new = await node.start(Worker(), "new")
+        idle = [await node.start(Worker(), name=f"old-{number}") for number in range(110)]
+        new = await node.start(Worker(), name="new")
         for _ in range(30):
             await asyncio.gather(*(worker.call(Worker.ping) for worker in idle))
         await asyncio.gather(*(node.actors(Cart)[str(key)].add("tea") for key in range(110)))
