@@ -30,7 +30,7 @@ class PlainRow(ActorLoad):
 
 
 class PlainReport(TypedDict):
-    """The slowest and busiest ``rows`` of a member's ``actors`` without a key, of which ``slow`` have a slow handler."""
+    """The slowest and busiest of a member's ``actors`` without a key. ``slow`` counts those with a slow handler."""
 
     actors: int
     slow: int
