@@ -87,7 +87,7 @@ async def test_a_browser_frees_a_lock_through_a_proxy_that_drops_the_port(start_
         await app.aclose()
         await server.stop(0.5)
         await server.aclose()
-    # uvicorn does not cancel the keep-alive timer of a connection that was reset, and the check for leaks would find it.
+    # uvicorn does not cancel the keep-alive timer of a connection that was reset, so it would count as a leak.
     await eventually(lambda: "timeout_keep_alive" not in repr(asyncio.get_running_loop()._scheduled), timeout=30)
 
 

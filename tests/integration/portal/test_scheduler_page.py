@@ -152,7 +152,8 @@ async def test_the_page_marks_its_data_as_stale_while_the_portal_is_frozen(tmp_p
             await page.run("task.value = 'resize'; start.requestSubmit()")
             await page.until("notice.textContent.startsWith('No answer')")
 
-            # The request that timed out may still be carried out. The host's lease has ended, so a try can be refused.
+            # The request that timed out may still be carried out. The freeze has outlasted the host's lease, so Start
+            # is refused from when the Portal deletes the host's key until the agent writes it again.
             portal.process.send_signal(signal.SIGCONT)
             await page.until("stale.hidden")
             async with asyncio.timeout(TIMEOUT):
@@ -160,7 +161,7 @@ async def test_the_page_marks_its_data_as_stale_while_the_portal_is_frozen(tmp_p
                     assert "no host has" in told or "Portal" in told
                     await asyncio.sleep(0.5)
             await page.until("document.querySelectorAll('.state.running').length >= 2")
-            assert len((await portal.ask("/manage/workers"))["workers"]) == 2
+            assert len((await portal.ask("workers"))["workers"]) == 2
     finally:
         portal.process.send_signal(signal.SIGCONT)
         await agent.end()

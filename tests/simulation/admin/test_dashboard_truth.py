@@ -8,6 +8,7 @@ import pytest
 
 import clusterkit
 from clusterkit import Config, GenServer, LockLost, call
+from clusterkit.core.previous_release import OLDEST
 from clusterkit.dashboard.connection import NodeConnection
 from clusterkit.testing import SimCluster
 from tests.simulation.admin.test_dashboard import Counting, anyone, tab_of, tab_on
@@ -69,10 +70,13 @@ async def test_free_spares_a_holder_that_the_page_has_not_shown(successor):
         assert second.is_lost
 
 
-async def test_free_takes_a_semaphore_only_from_the_holders_that_the_page_has_shown():
+@pytest.mark.parametrize("has_previous_member", [False, True])
+async def test_free_takes_a_semaphore_only_from_the_holders_that_the_page_has_shown(has_previous_member):
     async with SimCluster(3, config=VOTERS) as sim, operator(sim["a"]) as tab:
         shown = Holder(sim["b"].semaphore("gpu", 2))
         token = await token_of(tab, "gpu")
+        if has_previous_member:
+            sim["a"].kernel.links.learn_release(sim["c"].id, OLDEST)
         later = Holder(sim["b"].semaphore("gpu", 2))
         await asyncio.sleep(1)
         assert (await tab.change("free", "gpu", token=token))[0] == 200
@@ -199,6 +203,24 @@ async def test_a_member_that_left_stopped_or_was_removed_by_hand_is_not_lost():
         await asyncio.sleep(90)
         answer = await tab.until(lambda answer: answer.get("health", {}).get("data"))
         assert (len(answer["cluster"]["data"]["members"]), lost_in(answer)) == (4, [])
+
+
+@pytest.mark.parametrize("started", ["f", "abcd"])
+async def test_a_member_that_stopped_during_a_deploy_is_not_lost(started):
+    config = Config(auto_remove_after=60, leave_on_close=False)
+    async with SimCluster(5, config=config) as sim:
+        await asyncio.sleep(5)
+        await sim.stop("e")
+        for name in started:  # these nodes never hear the goodbye
+            if name != "f":
+                await sim.stop(name)
+            await sim.start(name)
+            await asyncio.sleep(5)
+        await asyncio.sleep(120)
+
+        async with tab_on(NodeConnection(sim["a"])) as tab:
+            answer = await tab.until(lambda answer: answer.get("health", {}).get("data"))
+        assert (sim["a"].ring.may_return("e"), lost_in(answer)) == (True, [])
 
 
 # -- actors

@@ -30,12 +30,13 @@ const KINDS = {
 export function eventList(events) {
   const line = (event) => {
     const [tone, sentence] = KINDS[event.type] ?? ["", () => event.type];
+    const why = event.why && muted(" · ", h("bdi", message(event.why)));
     return h(
       "li",
       { "data-key": event.cursor },
       h("time", clock(event.at)),
       h("span.dot", { class: tone }),
-      h("p", h("strong", name(event.node)), " ", sentence(event), event.why && muted(" · ", h("bdi", message(event.why)))),
+      h("p", h("strong", name(event.node)), " ", sentence(event), why),
     );
   };
   return events.length ? h("ol.timeline", events.map(line)) : empty("Nothing has happened yet.");
