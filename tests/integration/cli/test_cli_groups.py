@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit import Node
+from clusterkit import Node, connect
 from clusterkit.cli.ask.follow import CONNECTED, DISCONNECTED, MISSED, Event, ReconnectingSession, follow
 from clusterkit.cli.ask.session import client_of
 from clusterkit.cli.ask.settings import Settings
@@ -127,3 +127,10 @@ async def test_locks_free_reports_the_freed_record_or_an_unknown_name(folder: Pa
         assert unknown.code == 1
         assert "no such lock: 'reprot'" in unknown.err
         assert [each["name"] for each in await node.locks.list()] == ["report"]
+
+
+async def test_locks_free_fails_if_no_holder_has_lost_the_lock(folder: Path) -> None:
+    async with Node("chat"), connect("chat") as client, client.lock("report") as lock:
+        [refused] = await typed(folder, "--group chat locks --free report")
+        assert (refused.code, json.loads(refused.out)["error"]["code"]) == (1, "refused")
+        lock.check()

@@ -1,8 +1,8 @@
-"""A member that holds some locks until it is killed."""
+"""A member and a client that hold some locks until they are killed."""
 
 import asyncio
 
-from clusterkit import Config, Node
+from clusterkit import Config, Node, connect
 from clusterkit.testing.child import report
 
 
@@ -13,3 +13,10 @@ async def hold(given):
         async with node.lock("freed"), node.lock("listed"), node.semaphore("permits", 2):
             report(holds=True)
             await asyncio.Event().wait()
+
+
+async def hold_as_client(given):
+    config = Config(lock_lease=8.0)
+    async with connect(given["seed"], cookie=given["cookie"], config=config) as client, client.lock("import"):
+        report(holds=True)
+        await asyncio.Event().wait()

@@ -1,4 +1,4 @@
-"""On each lock backend, the locks of a killed member are shown until its lease ends, and can be freed."""
+"""The locks of a killed member or client are shown until its lease ends, and can be freed, on each lock backend."""
 
 import asyncio
 import json
@@ -79,3 +79,20 @@ async def test_the_locks_of_a_dead_holder_are_shown_and_freed(backend, make_stor
             assert (await tab.view("locks"))["rows"] == []
         async with b.lock("freed", timeout=0), a.lock("listed", timeout=0) as lock:
             assert lock.token > int(shown["listed"])
+
+
+async def test_the_lease_of_a_killed_client_ends_although_nobody_looks(tmp_path):
+    node = Node("a@127.0.0.1:0", cookie=COOKIE, database=f"sqlite:///{tmp_path}/shop.db")
+    async with node, Processes() as processes:
+        await node.ring.join("test")
+        given = {"cookie": COOKIE, "seed": node.id.address}
+        holder = await processes.start("client", "tests.integration.storages.lock_holder:hold_as_client", given)
+        await holder.reported("holds", timeout=TIMEOUT)
+        registers = (await node.locks.client()).registers
+        [session] = await registers.keys("session/", 9)
+
+        holder.kill()
+        async with asyncio.timeout(TIMEOUT):
+            while (await registers.read(session)).value:
+                await asyncio.sleep(0.2)
+        assert await listed_by_command(node) == {}
