@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import AsyncExitStack, suppress
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -134,6 +135,16 @@ async def test_a_holder_that_some_members_see_as_down_keeps_its_lock():
         assert not holder.is_lost
 
 
+async def test_a_listing_checks_each_session_once(monkeypatch):
+    async with SimCluster(3, config=VOTERS) as sim, AsyncExitStack() as stack:
+        for number in range(20):
+            await stack.enter_async_context(sim["b"].lock(f"invoice:{number}"))
+        registers = (await sim["a"].locks.client()).registers
+        monkeypatch.setattr(registers, "read", read := AsyncMock(wraps=registers.read))
+        assert len(await sim["a"].locks.list()) == 20
+        assert sum(one.args[0].startswith("session/") for one in read.call_args_list) == 1
+
+
 # -- jobs and schedules
 
 
@@ -246,11 +257,12 @@ async def test_a_concurrent_handler_that_hangs_is_shown_as_stuck(has_key):
         hanging = asyncio.ensure_future(wait(4.0))
         await asyncio.sleep(2)
         await wait(0.0)
+        later = asyncio.ensure_future(wait(1.0))
         stuck = (await tab.view("actors"))["stuck"]
         assert [(row.get("key", row.get("name")), row["handler"]) for row in stuck["rows"]] == [("ada", "wait")]
         assert stuck["rows"][0]["busy_for"] > 1.5
         await tab.view("actors", lambda data: not data["stuck"]["count"])
-        await hanging
+        await asyncio.gather(hanging, later)
 
 
 async def test_the_busiest_actors_are_those_with_recent_messages():

@@ -23,3 +23,11 @@ def test_forget_resets_the_observation_of_a_session() -> None:
 
 def test_the_holder_gives_up_before_others_take_over() -> None:
     assert HOLD * 1.25 < WATCH
+
+
+def test_an_observer_forgets_the_oldest_of_very_many_sessions():
+    observer = Observer()
+    for number in range(10_001):
+        observer.is_silent(f"a/{number}", 1, 10.0, now=0.0)
+    assert observer.is_silent("a/10000", 1, 10.0, now=11.0)
+    assert not observer.is_silent("a/0", 1, 10.0, now=11.0)
