@@ -3,23 +3,10 @@
 from collections.abc import Collection
 from heapq import nlargest
 from itertools import islice
-from typing import TypedDict
+from typing import Any
 
 from clusterkit.actors.running.process import Process
 from clusterkit.config import STUCK_AFTER
-
-
-class ActorLoad(TypedDict):
-    """How busy an actor is. ``rate`` counts messages per second, and ``handler`` has run for ``busy_for`` seconds.
-
-    If several handlers are running, ``handler`` is the one that began first.
-    """
-
-    rate: float
-    handled: int
-    waiting: int
-    handler: str | None
-    busy_for: float | None
 
 
 class Load:
@@ -48,7 +35,7 @@ class Load:
         slowest = nlargest(limit - limit // 4, slow, key=durations.__getitem__)
         return list(islice(dict.fromkeys([*slowest, *busiest]), limit)), len(slow)
 
-    def describe(self, actor: Process, now: float) -> ActorLoad:
+    def describe(self, actor: Process, now: float) -> dict[str, Any]:
         """Return the figures of one actor."""
         handler, since = actor.oldest_handler or (None, now)
         return {

@@ -2,7 +2,6 @@
 
 from typing import Any, NotRequired, TypedDict, final
 
-from clusterkit.actors.running.load import ActorLoad
 from clusterkit.admin.replies.ring import NodeAddress
 
 
@@ -20,6 +19,19 @@ class ActorRow(TypedDict):
     handled: int
     suspended: bool
     age: float
+
+
+class ActorLoad(TypedDict):
+    """How busy an actor is. ``rate`` counts messages per second, and ``handler`` has run for ``busy_for`` seconds.
+
+    If several handlers are running, ``handler`` is the one that began first.
+    """
+
+    rate: float
+    handled: int
+    waiting: int
+    handler: str | None
+    busy_for: float | None
 
 
 class PlainRow(ActorLoad):
