@@ -36,7 +36,6 @@ TESTS = {
         "integration/storages/test_postgres.py",
         "integration/storages/test_postgres_environment.py",
         "integration/storages/test_postgres_names.py",
-        "integration/storages/test_postgres_tls_by_address.py",
     ],
     "uvloop": [
         "unit/node/test_watchdog.py::test_uvloop_is_watched_too",
