@@ -228,6 +228,22 @@ def test_the_fingerprint_follows_nested_classes():
 
 
 @simulation
+async def test_a_refused_job_gets_another_try_when_the_fingerprint_is_computed_in_a_new_way():
+    async with SimCluster(2) as sim:
+        former = release("mail")[0]
+        vars(job_type(former))["fingerprint"] = "5cb4c356"
+        sim["a"].jobs.work(former)
+        notify, _, channel = release("mail", "fax")
+        fax = await sim["b"].jobs.enqueue(notify, channel.fax)
+        await asyncio.sleep(10)
+        sim["b"].jobs.work(release("mail")[0])
+        with pytest.raises(JobFailed, match="fax"):
+            await fax.result()
+        info = await fax.info()
+        assert 20 <= (info.finished_at - info.enqueued_at).total_seconds() < 30
+
+
+@simulation
 async def test_a_job_waits_for_a_version_that_fits_until_its_time_is_over():
     async with SimCluster(2) as sim:
         jobs = sim["a"].jobs
