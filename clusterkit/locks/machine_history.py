@@ -170,7 +170,7 @@ class MachineRegisters(OneMachine):
 
     def _write_note(self, directory: Path) -> None:
         highest = self._file.value(_HIGHEST)
-        write_note(directory, TokenNote(self.id, highest), self._unique)
+        write_note(directory, TokenNote(self.id, highest))
         self._note_above = highest + SKIPPED // 2  # also after a failure, so that a full disk does not slow each lock
 
     def _changed(self, key: str, new: Versioned, durable: bool) -> None:

@@ -10,12 +10,11 @@ The functions block. They log a failure instead of raising it, because locks mus
 """
 
 import logging
-import os
 import re
-from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from clusterkit.disk.replacing import replace_file
 from clusterkit.disk.sqlite import sync_directory
 
 logger = logging.getLogger("clusterkit.locks")
@@ -46,16 +45,12 @@ def read_note(directory: Path) -> TokenNote | None:
     return None
 
 
-def write_note(directory: Path, note: TokenNote, unique: str) -> None:
-    """Replace the note atomically and durably. ``unique`` keeps apart the workers that share the directory."""
-    path, new = directory / NOTE, directory / f"{NOTE}.{unique}"
+def write_note(directory: Path, note: TokenNote) -> None:
+    """Replace the note atomically and durably."""
+    path = directory / NOTE
     try:
-        with new.open("w", encoding="ascii") as file:
-            print(note.identity, note.version, file=file, flush=True)
-            os.fsync(file.fileno())
-        new.replace(path)
+        with replace_file(path) as file:
+            file.write(f"{note.identity} {note.version}\n".encode("ascii"))
         sync_directory(directory)
     except OSError as error:
         logger.warning("cannot write %s (%s), so tokens may go back if the file of locks is lost", path, error.strerror)
-        with suppress(OSError):
-            new.unlink()

@@ -36,6 +36,7 @@ from typing import Any, NamedTuple
 import psutil
 
 from clusterkit.disk.local_group import LockedFile
+from clusterkit.disk.replacing import replace_file
 from clusterkit.errors import StateError
 from clusterkit.portal.scheduler import guard
 from clusterkit.portal.scheduler.guard import SavedState, SavedWorker, is_running, read_state, signal_group, started_at
@@ -163,12 +164,11 @@ class WorkerProcesses:
             "workers": workers,
             "keepers": keepers,
         }
-        new = self._file.with_suffix(".new")
         try:
-            new.write_text(json.dumps(state))
-            new.replace(self._file)
+            with replace_file(self._file, sync=False) as file:
+                file.write(json.dumps(state).encode())
         except OSError as error:
-            failure = f"{new}: {error.strerror or error}"
+            failure = f"{self._file}: {error.strerror or error}"
             if not self.failure:
                 logger.warning("no worker can start here: cannot write %s: free space or change `--state-dir`", failure)
         else:

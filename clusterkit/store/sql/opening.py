@@ -18,8 +18,9 @@ from tempfile import TemporaryDirectory
 from types import ModuleType
 
 from clusterkit.config import Config
+from clusterkit.disk.replacing import replace_file
 from clusterkit.errors import ConfigError, NoQuorum, StateError, StoreError
-from clusterkit.runtime import entropy, environment, in_thread, now, until
+from clusterkit.runtime import environment, in_thread, now, until
 from clusterkit.store.protocol.fencing import count_keys
 from clusterkit.store.protocol.placement import PARTITIONS
 from clusterkit.store.sql import dialect as sql
@@ -127,7 +128,7 @@ def _refusal(problem: str, last_step: str) -> ConfigError:
 async def note_database(directory: Path, database: Database) -> None:
     """Let the state directory of a node that has started remember its database. Raises `StateError`."""
     text = f"{lasting_part(database.identity)} {database.url}\n"
-    await in_thread(partial(_write_note, directory / NOTE, text, entropy(8).hex()))
+    await in_thread(partial(_write_note, directory / NOTE, text))
 
 
 def _holds_data(directory: Path, wall_time: Callable[[], float]) -> bool:
@@ -156,10 +157,9 @@ def _read_note(note: Path) -> str:
     return ""
 
 
-def _write_note(note: Path, text: str, unique: str) -> None:
-    new = note.with_name(f"{note.name}.{unique}")
+def _write_note(note: Path, text: str) -> None:
     try:
-        new.write_text(text)
-        new.replace(note)
+        with replace_file(note) as file:
+            file.write(text.encode())
     except OSError as error:
         raise StateError(f"cannot write {note}: {error.strerror or error}") from error

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from clusterkit.locks import finished_file, machine_history, token_note
+from clusterkit.locks import finished_file, machine_history
 from clusterkit.locks.machine_history import MachineRegisters
 from clusterkit.locks.record import LockRecord, LockRequest
 from clusterkit.locks.token_note import NOTE, TokenNote, read_note, write_note
@@ -47,7 +47,7 @@ def levels(caplog):
 
 @pytest.mark.stored
 async def test_the_sample_is_read_and_written_unchanged(state, tmp_path):
-    write_note(state, TokenNote("3f9c0a17d2b45e68", 1_000_042), "x")
+    write_note(state, TokenNote("3f9c0a17d2b45e68", 1_000_042))
     assert (state / NOTE).read_bytes() == SAMPLE.read_bytes()
     assert await use(tmp_path / "new", state) == 2_000_043
 
@@ -101,7 +101,7 @@ async def test_a_lock_that_a_script_already_holds_is_raised_but_not_its_session(
 async def test_the_notes_of_two_members_do_not_add_up(tmp_path):
     for name in "ab":
         (tmp_path / name).mkdir()
-        write_note(tmp_path / name, TokenNote("5a", 7), "x")
+        write_note(tmp_path / name, TokenNote("5a", 7))
     assert [await use(tmp_path / "new", tmp_path / name) for name in "ab"] == [1_000_008, 1_000_009]
 
 
@@ -116,14 +116,14 @@ async def test_locks_work_if_the_note_can_be_neither_read_nor_replaced(state, tm
     (state / NOTE).mkdir()
     assert await use(tmp_path / "locks", state, 3) == 3
     assert levels(caplog) == [logging.WARNING] * 2
-    assert [path.name for path in state.glob(f"{NOTE}*")] == [NOTE]
+    assert [path.name for path in state.glob(f"*{NOTE}*")] == [NOTE]
 
 
 def test_a_full_disk_leaves_the_former_note(state, monkeypatch):
     def fail(descriptor):
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    write_note(state, TokenNote("5a", 7), "x")
-    monkeypatch.setattr(token_note.os, "fsync", fail)
-    write_note(state, TokenNote("5a", 8), "x")
+    write_note(state, TokenNote("5a", 7))
+    monkeypatch.setattr("os.fsync", fail)
+    write_note(state, TokenNote("5a", 8))
     assert read_note(state) == TokenNote("5a", 7)

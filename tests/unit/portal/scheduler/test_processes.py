@@ -162,14 +162,15 @@ def test_no_worker_starts_when_the_state_file_cannot_be_written(
     opened: Callable[[], WorkerProcesses], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     processes = opened()
-    (processes.folder / "workers.new").mkdir()  # stands for a full disk
-    assert "workers.new: Is a directory" in start(processes, a=Task(("sleep", "600")))["a"]
+    (file := processes.folder / "workers.json").unlink(missing_ok=True)
+    file.mkdir()  # stands for a full disk
+    assert "workers.json: Is a directory" in start(processes, a=Task(("sleep", "600")))["a"]
     assert (processes.running, processes.take_ended()) == ({}, {})
-    assert "workers.new: Is a directory" in processes.failure
+    assert "workers.json: Is a directory" in processes.failure
     monkeypatch.setattr(module, "_PAUSE", 0.0)
     processes.measure()
     assert processes.failure
-    (processes.folder / "workers.new").rmdir()
+    file.rmdir()
     processes.measure()
     assert processes.failure == ""
     assert start(processes, a=Task(("sleep", "600"))) == {}
