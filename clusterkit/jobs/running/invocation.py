@@ -157,10 +157,6 @@ class Invocation(NamedTuple):
             raise misuse
         return result
 
-    def _with_hint(self, summary: str, error: BaseException) -> str:
-        hint = "" if self.kind.is_async else hint_for(self.job, error)
-        return f"{summary} ({hint})" if hint else summary
-
     async def _await_as_request(self, work: Awaitable[Any]) -> Any:
         with like_a_request():
             return await self._await(work)
@@ -199,7 +195,9 @@ class Invocation(NamedTuple):
 
     def _raised(self, error: BaseException) -> Outcome:
         verdict = judge(error, self.kind.options.retry_on)
-        summary = self._with_hint(_summary(verdict.error), verdict.error)
+        summary = _summary(verdict.error)
+        if not self.kind.is_async and (hint := hint_for(self.job, verdict.error)):
+            summary += f" ({hint})"
         details: dict[str, Any] = {"error": summary, "traceback": _traceback(error)}
         if verdict.delay is not None or not verdict.is_counted:
             details |= {"delay": verdict.delay, "is_counted": verdict.is_counted, "chance": self.chance}
@@ -217,9 +215,7 @@ class Invocation(NamedTuple):
             packed = self.kind.pack_result(result, self.max_payload)
         except BaseException as cause:  # noqa: BLE001 - the class of a result may raise anything
             error = cause
-            problem = self._with_hint(
-                f"{_summary(error)} (the function returned, but its result cannot be stored)", error
-            )
+            problem = f"{_summary(error)} (the function returned, but its result cannot be stored)"
         else:
             if len(packed) <= self.max_payload:
                 return Outcome(

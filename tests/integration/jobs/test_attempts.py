@@ -140,7 +140,7 @@ async def test_a_coroutine_of_the_node_inside_a_result_fails_the_job(node):
         made.append(current_job().node.jobs.enqueue(follow_up, 1))
         return made
 
-    with pytest.raises(JobFailed, match=r"current_job\(\)\.sync"):
+    with pytest.raises(JobFailed, match="coroutine.*cannot be stored"):
         await (await start(node, careless)).result(WAIT)
     made[0].close()
 
@@ -161,7 +161,7 @@ async def test_the_own_exception_of_a_job_that_uses_the_node_decides_its_retries
     assert (await handle.info()).attempts == 2
     own, _, hint = raised.value.error.partition(" (")
     assert own == f"{kind.__name__}: a coroutine on the event loop"
-    assert ("current_job().sync" in hint) is (drops or kind is TypeError)
+    assert ("current_job().sync" in hint) is drops
 
 
 async def test_a_plain_job_may_read_the_node_and_hand_its_coroutines_to_the_loop(node, caplog):
