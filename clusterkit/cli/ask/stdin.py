@@ -49,16 +49,4 @@ def _decoded(stdin: TextIO) -> TextIO:
     buffer: Any = stdin.buffer
     if not hasattr(buffer, "peek"):
         buffer = io.BufferedReader(buffer)
-    start = buffer.peek(4)
-    encoding: str = json.detect_encoding(start)
-    if encoding == "utf-8" and not _is_utf8(start):
-        encoding = stdin.encoding  # the locale's encoding
-    return io.TextIOWrapper(buffer, encoding)
-
-
-def _is_utf8(start: bytes) -> bool:
-    try:
-        start.decode()
-    except UnicodeDecodeError as error:
-        return error.end == len(start) and error.reason == "unexpected end of data"
-    return True
+    return io.TextIOWrapper(buffer, json.detect_encoding(buffer.peek(4)))

@@ -25,10 +25,9 @@ def test_an_argument_may_begin_with_a_byte_order_mark():
     assert read_json("\ufeff[1]") == [1]
 
 
-def test_non_unicode_input_uses_the_locale_encoding_or_is_refused(monkeypatch):
-    pipe(monkeypatch, b'"Zo\xeb"', "latin-1")
-    assert read_json("-") == "Zoë"
-    pipe(monkeypatch, b'"Zo\xeb"')
+@pytest.mark.parametrize("locale", ["utf-8", "latin-1"])
+def test_non_unicode_input_is_refused(monkeypatch, locale):
+    pipe(monkeypatch, b'"Zo\xeb"', locale)
     with pytest.raises(Failure, match="not text"):
         read_json("-")
 
