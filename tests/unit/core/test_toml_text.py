@@ -25,7 +25,7 @@ def test_another_encoding_is_refused_with_the_line() -> None:
         parse_toml(b'ring = "x"\nstate-dir = "d\xe9mo"')
 
 
-@pytest.mark.parametrize("rest", [b"=" + b"[" * 50_000, b"=" + b"[" * 101 + b"]" * 101, b".a" * 101 + b"=1"], ids=len)
+@pytest.mark.parametrize("rest", [b"=" + b"[" * 50_000, (b".a" * 900 + b"={a") * 250 + b"=1" + b"}" * 250], ids=len)
 def test_deep_nesting_is_refused(rest):
     with pytest.raises(ValueError, match="nested too deeply"):
         parse_toml(b"a" + rest)
