@@ -7,10 +7,10 @@ import pytest
 
 from clusterkit.testing import simulate
 from clusterkit.testing.history import History
-from clusterkit.testing.workloads import check_broadcast, check_counter, check_echo, check_unique_ids
 from tests.simulation.messages import maelstrom
 from tests.simulation.messages.maelstrom import Service
 from tests.support.plants import Plants
+from tests.support.workloads import check_broadcast, check_counter, check_echo, check_unique_ids
 
 Check = Callable[[History], list[str]]
 CHECKS: dict[str, Check] = {

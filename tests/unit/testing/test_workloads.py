@@ -6,7 +6,7 @@ import pytest
 
 from clusterkit.errors import CallTimeout, NoSuchServer
 from clusterkit.testing.history import History, Operation
-from clusterkit.testing.workloads import check_broadcast, check_counter, check_echo, check_unique_ids
+from tests.support.workloads import check_broadcast, check_counter, check_echo, check_unique_ids
 
 
 def history(*operations: Operation) -> History:
