@@ -11,8 +11,7 @@ A package writes ordinary imports for type checkers, and gives `lazy_exports` a 
 This keeps ``import clusterkit`` cheap: a program that needs only `HashRing` does not load asyncio. A static test checks
 that the imports and the table agree.
 
-A ``lazy import`` would leave a placeholder in the package's ``__dict__``, which ``mock.patch(autospec=True)`` takes for
-the class.
+A ``lazy import`` needs no table, but code that reads ``vars(package)`` would get placeholders instead of classes.
 """
 
 import sys
