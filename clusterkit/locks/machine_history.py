@@ -69,9 +69,9 @@ class MachineRegisters(OneMachine):
     """The file of a node with the given ``storage``. ``store(name)`` returns a store of that node."""
 
     def __init__(
-        self, file: SqliteFile, threads: Threads, unique: str, storage: Path | str, store: Callable[[str], "Store"]
+        self, file: SqliteFile, threads: Threads, storage: Path | str, store: Callable[[str], "Store"]
     ) -> None:
-        super().__init__(file, threads, unique)
+        super().__init__(file, threads)
         self._is_in_memory = storage == MEMORY
         self._store = store
         self._directory = storage if isinstance(storage, Path) else None

@@ -44,7 +44,7 @@ class OneFile:
         db.execute(f"PRAGMA synchronous = {FULL}")
         writers = SimpleNamespace(held=nullcontext, close=lambda: None)  # there is one connection, and no real file
         with patch("clusterkit.locks.one_machine.WriterLock", lambda _: writers):
-            file = OneMachine(SqliteFile(Path("simulated"), KIND, db), Threads(1, "simulated"), "")
+            file = OneMachine(SqliteFile(Path("simulated"), KIND, db), Threads(1, "simulated"))
         file._boot = b"start %d" % len(self._files)
         file._recover()
         self._files.append(file)
