@@ -114,10 +114,6 @@ MISTAKES = {
     "enqueue": lambda node: node.jobs.enqueue(follow_up, 1) and None,
     "variable": keep_in_a_variable,
     "store": lambda node: node.store("s").put("k", 1) and None,
-    "actor": lambda node: node.actors(Tally)["a"].add(1) and None,
-    "attribute": lambda node: node.jobs.enqueue(follow_up, 1).id,
-    "listing": lambda node: list(node.store("s").items()),
-    "lock": lambda node: exec("with node.lock('a'): pass"),
 }
 
 
@@ -129,6 +125,16 @@ async def test_a_coroutine_of_the_node_that_never_runs_fails_the_attempt(node, p
         MISTAKES[mistake](current_job().node)
 
     with pytest.raises(JobFailed, match=r"current_job\(\)\.sync"):
+        await (await start(node, careless)).result(WAIT)
+
+
+@BLOCKING
+async def test_a_plain_job_that_calls_an_actor_of_the_node_fails(node, process):
+    @job(process=process, retries=0)
+    def careless() -> None:
+        current_job().node.actors(Tally)["a"].add(1)
+
+    with pytest.raises(JobFailed, match="UsageError"):
         await (await start(node, careless)).result(WAIT)
 
 

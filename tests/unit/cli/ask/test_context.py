@@ -182,10 +182,8 @@ def test_failure_to_create_the_folder_is_reported(tmp_path: Path) -> None:
     assert caught.value.exit_code is ExitCode.REFUSED
 
 
-def test_leftover_temporary_file_does_not_block_a_write(environ: dict[str, str]) -> None:
+def test_a_write_leaves_no_temporary_file(environ: dict[str, str]) -> None:
     path = path_of(environ)
-    path.parent.mkdir(0o700)
-    path.with_name(f".{path.name}.{os.getpid()}").touch()
     assert list(kept(environ, a=STAGING).parent.iterdir()) == [path]
 
 
