@@ -16,7 +16,8 @@ def replace_file(path: Path, *, mode: int = 0o666, sync: bool = True) -> Iterato
     durable only after `clusterkit.disk.sqlite.sync_directory`.
     """
     # Several processes may replace one file at once, and those of different containers may have the same pid.
-    new = path.with_name(f".{path.name[:50]}.{os.urandom(8).hex()}.partial")
+    unique = os.urandom(8).hex()  # noqa: TID251 - no outcome depends on it, and commands use this without asyncio
+    new = path.with_name(f".{path.name[:50]}.{unique}.partial")
     try:
         with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
             yield file
