@@ -15,7 +15,7 @@ def replace_file(path: Path, *, mode: int = 0o666, sync: bool = True) -> Iterato
     The umask applies to ``mode``. With ``sync``, the content is on the disk before it gets the name. The name itself is
     durable only after `clusterkit.disk.sqlite.sync_directory`.
     """
-    # Several processes may replace one file at once, and those of different containers may have the same pid.
+    # Several processes may replace one file concurrently, and those of different containers may have the same pid.
     unique = os.urandom(8).hex()  # noqa: TID251 - no outcome depends on it, and commands use this without asyncio
     new = path.with_name(f".{path.name[:50]}.{unique}.partial")
     try:
