@@ -118,7 +118,7 @@ async def test_long_reads_are_made_only_on_request(is_long: bool, size: int) -> 
         await far.proven()
         far.expect_long(True)
         far.expect_long(is_long)
-        assert len(far._inflow.get_buffer(-1)) == size
+        assert len(far.get_buffer(-1)) == size
 
 
 async def test_unread_authenticated_stream_blocks_its_writer() -> None:
@@ -127,7 +127,7 @@ async def test_unread_authenticated_stream_blocks_its_writer() -> None:
         near.write(bytes(20 << 20))
         draining = [asyncio.create_task(near.drain()) for _ in range(2)]
         await eventually(lambda: not far._transport.is_reading())
-        assert len(far._inflow._unread) == 124 << 10
+        assert len(far._unread) == 124 << 10
         assert not any(task.done() for task in draining)
         draining[0].cancel()
         size = 0
