@@ -1,6 +1,6 @@
 """Streams that a node keeps open for clients, which poll them: the watches of stores and the subscriptions of topics.
 
-Both kinds of client use `Stream`. The streams of a `clusterkit.connect` client end with its connection (see
+Both kinds of client use `PolledStream`. The streams of a `clusterkit.connect` client end with its connection (see
 `clusterkit.client.streams`). An admin client may ask through any member, so `PolledStreams` instead keeps its streams
 open for ten seconds between two requests.
 """
@@ -34,7 +34,7 @@ Items = AsyncGenerator[StreamItem | None]
 """The source of a stream. Its first element is None, which says that the source has begun."""
 
 
-class Stream:
+class PolledStream:
     """Reads a source one batch ahead of the client, until ``task`` is cancelled.
 
     A batch has at most ``room`` bytes, unless it is a single larger item.
@@ -108,7 +108,7 @@ class PolledStreams:
     def __init__(self, singular: str, plural: str, too_many: type[ClusterError], room: int) -> None:
         self._singular, self._plural, self._too_many = singular, plural, too_many
         self._room = room
-        self._streams: dict[int, Stream] = {}
+        self._streams: dict[int, PolledStream] = {}
         self._expiries: dict[int, asyncio.TimerHandle] = {}  # of the streams that no request is reading
         self._tasks = Tasks(f"{plural} of clients")
 
@@ -120,7 +120,7 @@ class PolledStreams:
         if len(self._streams) >= _MAX_STREAMS:
             text = f"this node already has {_MAX_STREAMS} {self._plural} open for clients: close one first"
             raise self._too_many(text)
-        await (stream := Stream(items, self._room, self._tasks)).begun()
+        await (stream := PolledStream(items, self._room, self._tasks)).begun()
         number = int.from_bytes(entropy(6))  # random, so that it differs from the numbers of an earlier incarnation
         self._streams[number] = stream
         self._expire_later(number)

@@ -7,7 +7,7 @@ from contextlib import suppress
 from math import inf
 from typing import Any, Protocol
 
-from clusterkit.client.connection import Connection
+from clusterkit.client.connection import ClientConnection
 from clusterkit.client.connector import PAUSE, SLACK, Connector
 from clusterkit.client.protocol import POLL
 from clusterkit.errors import CallError, ClusterError, MessageTooLarge, NodeDown, NoQuorum, NoSuchMethod
@@ -42,7 +42,7 @@ class StreamPoller:
         self._connector = connector
         self._operation = operation
         self._reader = reader
-        self._connection: Connection | None = None
+        self._connection: ClientConnection | None = None
         self._task: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
@@ -108,7 +108,7 @@ class StreamPoller:
         if connection is not None and connection.is_usable and not self._connector.kernel.closed:
             self._connector.tasks.spawn(self._tell(connection), "stream.close")
 
-    async def _tell(self, connection: Connection) -> None:
+    async def _tell(self, connection: ClientConnection) -> None:
         with suppress(ClusterError):  # the stream ends with the connection
             await connection.request("stream.close", (self.number,), _POLL_TIMEOUT)
 

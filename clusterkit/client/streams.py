@@ -9,7 +9,7 @@ from contextlib import aclosing
 from sys import maxsize
 from typing import Any
 
-from clusterkit.admin.polling import Items, Stream, StreamItem
+from clusterkit.admin.polling import Items, PolledStream, StreamItem
 from clusterkit.client.protocol import MAX_STREAMS, POLL
 from clusterkit.core.event_queue import Lagged
 from clusterkit.errors import UsageError
@@ -134,7 +134,7 @@ class Streams:
     def __init__(self, tasks: Tasks) -> None:
         self.budget = QueueBudget()
         self._tasks = tasks
-        self._streams: dict[int, tuple[Stream, Subscription | None]] = {}
+        self._streams: dict[int, tuple[PolledStream, Subscription | None]] = {}
 
     async def open(self, number: int, items: Items, subscription: Subscription | None = None) -> None:
         """Start the stream ``number``, and raise any error that its source ``items`` raises at the start.
@@ -147,7 +147,7 @@ class Streams:
                 f"a client may have {MAX_STREAMS:,} subscriptions and watches: use a pattern or a shorter prefix,"
                 " or open a Node"
             )
-        self._streams[number] = (stream := Stream(items, _MAX_BATCH, self._tasks)), subscription
+        self._streams[number] = (stream := PolledStream(items, _MAX_BATCH, self._tasks)), subscription
         try:
             await stream.begun()
         except BaseException:

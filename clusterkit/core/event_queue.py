@@ -1,8 +1,8 @@
 """Queues between a source of events and one reader, which may be slow.
 
 An `EventQueue` is bounded. Each implementation decides what to do when it is full, but the reader always gets a
-`Lagged` when events are missing. `LatestEvents` drops the oldest event; `clusterkit.registry.offers.Backlog` merges
-events.
+`Lagged` when events are missing. `LatestEvents` drops the oldest event; `clusterkit.registry.offers.UnreadEvents`
+merges events.
 """
 
 from collections import deque

@@ -16,10 +16,10 @@ class Counted[K: Hashable]:
     text: str = ""
 
 
-class Tally[K: Hashable]:
+class RecentCounts[K: Hashable]:
     """The ``limit`` most recent kinds of event, and how often each happened. `add` is O(1).
 
-    >>> tally = Tally[str](limit=2)
+    >>> tally = RecentCounts[str](limit=2)
     >>> for second, kind in enumerate(["a", "b", "b", "c"]):
     ...     tally.add(kind, float(second))
     >>> [(entry.kind, entry.count, entry.at) for entry in tally]

@@ -4,7 +4,7 @@ import re
 from collections import Counter
 from contextvars import ContextVar
 
-from clusterkit.core.tally import Tally
+from clusterkit.core.tally import RecentCounts
 from clusterkit.errors import ClusterError, RemoteError
 from clusterkit.runtime import now
 
@@ -22,7 +22,7 @@ class FailedCalls:
     def __init__(self) -> None:
         self.totals = Counter({RAISED: 0, "CallTimeout": 0, "NodeDown": 0, "NoQuorum": 0})
         """The number of failures by the name of the error's class, or under `RAISED`."""
-        self.recent = Tally[tuple[str, str]](_MAX_RECENT)
+        self.recent = RecentCounts[tuple[str, str]](_MAX_RECENT)
         """The recent failures by actor and error class. Those that count as `RAISED` are left out."""
 
     def add(self, actor: object, error: BaseException) -> None:

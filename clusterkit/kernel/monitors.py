@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from clusterkit.errors import ClusterError, UsageError
 from clusterkit.kernel.address import Address
-from clusterkit.kernel.endpoint import Endpoint
+from clusterkit.kernel.endpoint import KernelEndpoint
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import pack_demonitor, pack_down, pack_exit, pack_link, pack_linked, pack_monitor
@@ -70,7 +70,7 @@ class _Peer:
 class Monitors:
     """All monitors of one kernel."""
 
-    def __init__(self, endpoint: Endpoint) -> None:
+    def __init__(self, endpoint: KernelEndpoint) -> None:
         self._endpoint = endpoint
         self._peers: dict[Link, _Peer] = {}  # an entry is dropped when the session of its link ends
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from clusterkit.errors import MessageTooLarge, UnsupportedPayload
 from clusterkit.kernel.address import Address
-from clusterkit.kernel.endpoint import Endpoint
+from clusterkit.kernel.endpoint import KernelEndpoint
 from clusterkit.kernel.request import CALL, CAST, INFO, LargeRequest, Request
 from clusterkit.values.payload import encode_wide
 from clusterkit.values.signatures import LazyCodec, Signature
@@ -20,7 +20,7 @@ _WIDEST_CALL_NUMBER = 1 << 32  # the widest call number that a long-running node
 _SHORT = 1 << 15  # bytes of a payload that fits into one message, whatever the limit is
 
 
-def pack_request(endpoint: Endpoint, address: Address, request: Request, signature: Signature) -> None:
+def pack_request(endpoint: KernelEndpoint, address: Address, request: Request, signature: Signature) -> None:
     """Pack the payload of a local request, unless it is packed. Raises `UnsupportedPayload` and `MessageTooLarge`."""
     if request.packed:
         return
@@ -45,7 +45,7 @@ def pack_request(endpoint: Endpoint, address: Address, request: Request, signatu
         request.__class__ = LargeRequest
 
 
-def pack_result(endpoint: Endpoint, request: Request, value: Any) -> bytes:
+def pack_result(endpoint: KernelEndpoint, request: Request, value: Any) -> bytes:
     """Pack the reply to a local call. Raises `UnsupportedPayload` and `MessageTooLarge`."""
     payload = _encode(value, "reply", request.result, endpoint.max_message)
     size = 0 if len(payload) < _SHORT else LargeMessage((int(Op.REPLY), _WIDEST_CALL_NUMBER, payload)).size
@@ -62,5 +62,5 @@ def _encode(value: Any, root: str, codec: LazyCodec | None, maximum: int) -> byt
         raise
 
 
-def _too_large(endpoint: Endpoint, what: str, target: str) -> MessageTooLarge:
+def _too_large(endpoint: KernelEndpoint, what: str, target: str) -> MessageTooLarge:
     return MessageTooLarge(f"{what}: the maximum is {endpoint.max_message}", node=endpoint.id, target=target)

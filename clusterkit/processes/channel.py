@@ -33,7 +33,7 @@ class _LastingConnection(Connection):
         """Stay open while the interpreter exits, because the parent kills a child whose channel has ended."""
 
 
-class Channel:
+class ChildChannel:
     """The child's end of the channel, for any of its threads."""
 
     def __init__(self, descriptor: int) -> None:

@@ -39,7 +39,7 @@ class Settings(TypedDict, total=False):
     ready: bool
 
 
-class Claim(Enum):
+class SettingsClaim(Enum):
     """How firmly the settings of one user bind its group. The weaker claims let each test create a new application."""
 
     FIRM = auto()
@@ -56,7 +56,7 @@ class User(Protocol):
     may_block_loop: bool
     has_opened: bool
     settings: dict[str, Any]
-    claim: Claim
+    claim: SettingsClaim
 
 
 class OfferedSettings:

@@ -12,12 +12,14 @@ from clusterkit.errors import UsageError
 from clusterkit.locks import lock
 from clusterkit.locks.locks import LockFactory
 from clusterkit.locks.once import bind_job
-from clusterkit.sync.source import Block, Cluster, Source, Wrapper, blocking
+from clusterkit.sync.source import Block, Cluster, NodeSource, Wrapper, blocking
 
 Job: TypeAlias = Callable[[], object] | Callable[["Lock"], object]
 """A plain function that takes either no argument or the lock."""
 
-_places: set[tuple[int, int, Source[Any], str]] = set()  # process, thread, cluster and name of each lock that is in use
+_places: set[tuple[int, int, NodeSource[Any], str]] = (
+    set()
+)  # process, thread, cluster and name of each lock that is in use
 
 
 class Locks(Wrapper[LockFactory]):
@@ -36,7 +38,7 @@ class Lock(Block[lock.Lock]):
     ``fence`` to the writes that must not come late.
     """
 
-    def __init__(self, source: Source[Any], name: str, make: Callable[[Cluster], lock.Lock]) -> None:
+    def __init__(self, source: NodeSource[Any], name: str, make: Callable[[Cluster], lock.Lock]) -> None:
         super().__init__(source, make)
         self.name = name
 

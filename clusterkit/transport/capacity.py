@@ -105,11 +105,11 @@ class Occupancy[K]:
         return len(self) < count
 
 
-class Budget[K]:
+class ByteBudget[K]:
     """A limit on the bytes that all connections hold together. ``measure`` returns a connection's bytes.
 
     >>> held = {"ada": 6, "bob": 6}
-    >>> budget = Budget(10, held.__getitem__)
+    >>> budget = ByteBudget(10, held.__getitem__)
     >>> budget.update("ada"), budget.update("bob")
     ([], ['ada'])
     """

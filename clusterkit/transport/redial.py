@@ -98,11 +98,11 @@ class _State(Enum):
     OPEN = "open"  # any state leads here, because the peer may dial too
 
 
-class Reach:
+class RedialMachine:
     """The redial state machine for one peer.
 
     >>> from random import Random
-    >>> reach = Reach(Backoff(0.1, 5.0, Random(1)))
+    >>> reach = RedialMachine(Backoff(0.1, 5.0, Random(1)))
     >>> reach.step(Wanted(), 0.0)
     [Dial()]
     >>> reach.step(DialFailed(refused=True, why="connection refused"), 0.1)

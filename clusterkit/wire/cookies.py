@@ -37,7 +37,7 @@ def forms(cookie: bytes) -> tuple[bytes, ...]:
     return (cookie,) if text == cookie or len(text) < MIN_COOKIE else (text, cookie)
 
 
-class Keys(tuple[bytes, ...]):  # noqa: SLOT001 - it has an attribute
+class CookieKeys(tuple[bytes, ...]):  # noqa: SLOT001 - it has an attribute
     """The keys of all cookies that a node accepts. The first ``own`` keys belong to the cookie that it dials with."""
 
     own: int
@@ -52,4 +52,4 @@ class Keys(tuple[bytes, ...]):  # noqa: SLOT001 - it has an attribute
 
 def keys_to_dial_with(keys: tuple[bytes, ...]) -> tuple[bytes, ...]:
     """Return the keys to try, in this order, when dialling."""
-    return keys[: keys.own] if isinstance(keys, Keys) else keys[:1]
+    return keys[: keys.own] if isinstance(keys, CookieKeys) else keys[:1]

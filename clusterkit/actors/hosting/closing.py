@@ -12,7 +12,7 @@ from clusterkit.actors.close_plan import ClosePlan
 from clusterkit.actors.hosting.table import ActorTable
 from clusterkit.actors.running import stop_policy
 from clusterkit.actors.running.process import Process
-from clusterkit.actors.running.stop_policy import Backlog, OvertimeLimits, Progress
+from clusterkit.actors.running.stop_policy import BacklogPeriod, OvertimeLimits, Progress
 from clusterkit.actors.running.stopping import (
     POLL,
     StopDeadline,
@@ -39,7 +39,7 @@ class ClosingActors:
         self._name = kernel.id.name
         self._timeout = kernel.config.drain_timeout
         self._limit = f"{self._timeout:g} s (Config.drain_timeout)"
-        self.backlog = Backlog([], now(), self._timeout)  # of the last `finish_queued`
+        self.backlog = BacklogPeriod([], now(), self._timeout)  # of the last `finish_queued`
 
     def _of_program(self) -> list[Process]:
         return [process for process in self._table.processes.values() if process.parent is None and not is_own(process)]
@@ -59,9 +59,9 @@ class ClosingActors:
             await asyncio.sleep(stop_policy.STRAGGLERS)
 
     async def finish_queued(self, deadline: float) -> None:
-        """Wait while the program's actors, apart from the caller, work off their `Backlog`."""
+        """Wait while the program's actors, apart from the caller, work off their `BacklogPeriod`."""
         working = await self._look()
-        backlog = self.backlog = Backlog(working, now(), self._timeout)
+        backlog = self.backlog = BacklogPeriod(working, now(), self._timeout)
         if queued := sum(actor.queued for actor in working):
             logger.info("the actors of %s first handle their %d queued messages", self._name, queued)
 

@@ -1,4 +1,4 @@
-"""`Call` says which type of reply each request has."""
+"""`RequestMethod` says which type of reply each request has."""
 
 from collections.abc import Callable
 from typing import Any, Literal, Protocol, cast, overload
@@ -31,7 +31,7 @@ from clusterkit.admin.replies.stores import (
 from clusterkit.admin.replies.topics import TopicList
 
 
-class Call(Protocol):
+class RequestMethod(Protocol):
     """A method that sends a request, whose name decides the type of the reply."""
 
     @overload
@@ -112,6 +112,6 @@ class Call(Protocol):
     async def __call__(self, command: str, /, *args: Any, **options: Any) -> Any: ...
 
 
-def typed_replies(method: Callable[..., Any]) -> Call:
-    """Mark a method as a `Call`. This only informs type checkers."""
-    return cast("Call", method)
+def typed_replies(method: Callable[..., Any]) -> RequestMethod:
+    """Mark a method as a `RequestMethod`. This only informs type checkers."""
+    return cast("RequestMethod", method)

@@ -18,7 +18,14 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted
 from clusterkit.errors import ArchiveError, ConfigError
 from clusterkit.store.backup.archive import Block, pack_block, unpack_block
-from clusterkit.store.backup.transfer import Accepted, BackupReport, Progress, Written, export_archive, import_archive
+from clusterkit.store.backup.transfer import (
+    BackupReport,
+    ImportCheck,
+    Progress,
+    Written,
+    export_archive,
+    import_archive,
+)
 
 _WAIT = 30.0  # seconds on top of the timeout: one request makes several rounds of reads or writes
 
@@ -115,10 +122,10 @@ class _RemoteTarget:
     async def _call(self, command: str, **options: Any) -> Any:
         return await self._connection.call("store", command, "", options, wait=_WAIT)
 
-    async def check(self, stores: Sequence[tuple[str, int]], largest: int, *, needs_locks: bool) -> Accepted:
+    async def check(self, stores: Sequence[tuple[str, int]], largest: int, *, needs_locks: bool) -> ImportCheck:
         pairs = [list(store) for store in stores]
         answer = await self._call("import_check", stores=pairs, largest=largest, needs_locks=needs_locks)
-        return Accepted(*(answer[field] for field in Accepted._fields))
+        return ImportCheck(*(answer[field] for field in ImportCheck._fields))
 
     async def write(self, block: Block, created: float, *, keep_existing: bool, locks: bool) -> Written:
         packed = pack_block(block)

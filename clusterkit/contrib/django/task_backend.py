@@ -48,7 +48,7 @@ from clusterkit.jobs.declaring.definition import (
 )
 from clusterkit.jobs.declaring.importable import FINDER
 from clusterkit.jobs.model.info import JobInfo, describe_job
-from clusterkit.jobs.producing.enqueueing import Request, enqueue_blocking
+from clusterkit.jobs.producing.enqueueing import EnqueueRequest, enqueue_blocking
 from clusterkit.jobs.running.context import current_job, storable
 from clusterkit.jobs.running.invocation import soft_limit_of
 from clusterkit.jobs.transactions import django as outbox
@@ -190,7 +190,7 @@ class TaskBackend(BaseTaskBackend):
         def committed(ids: list[str]) -> None:
             task_enqueued.send(type(self), task_result=ready(ids[0]))
 
-        request = Request(job_type(function), [(call, {})], options)
+        request = EnqueueRequest(job_type(function), [(call, {})], options)
         [added] = enqueue_blocking(self._access.reach(), request, committed)
         result = ready(added.id)
         if added.is_duplicate:

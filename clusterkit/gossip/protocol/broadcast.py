@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from clusterkit.gossip.protocol.fanout import DIRECT, TREES, Fanout
 from clusterkit.gossip.protocol.messages import Accusation, News, Refusal
 from clusterkit.gossip.replication.entry import Claim
-from clusterkit.gossip.replication.frames import Change
+from clusterkit.gossip.replication.frames import EntryChange
 
 _MAX_RECENT = 8  # of this node's changes about itself
 _RECENT = 120.0  # seconds; a large ring that starts on busy machines may take this long to connect
@@ -26,18 +26,18 @@ class Broadcast:
     def __init__(self, me: str, incarnation: int, direct: int = DIRECT) -> None:
         self._me = me
         self._spread = Fanout(me, incarnation, direct)  # numbers the news, and chooses its recipients
-        self._changes: list[Change] = []  # this list and the next two are emptied by `take`
+        self._changes: list[EntryChange] = []  # this list and the next two are emptied by `take`
         self._accusations: list[Accusation] = []
         self._refusals: list[Refusal] = []
-        self._recent: deque[tuple[float, Change]] = deque(maxlen=_MAX_RECENT)  # own changes, each with its time
+        self._recent: deque[tuple[float, EntryChange]] = deque(maxlen=_MAX_RECENT)  # own changes, each with its time
 
     # -- collecting
 
-    def add_change(self, change: Change) -> None:
+    def add_change(self, change: EntryChange) -> None:
         """Add a change of the ring."""
         self._changes.append(change)
 
-    def add_own_change(self, change: Change, now: float) -> None:
+    def add_own_change(self, change: EntryChange, now: float) -> None:
         """Add a change of this node's own entry, and remember it for links that open later."""
         self.add_change(change)
         self._recent.append((now, change))
@@ -78,7 +78,7 @@ class Broadcast:
         changes = tuple(change for at, change in self._recent if now - at < _RECENT)[:-1]
         return News(self._me, self._spread.next_number(), 0, False, changes) if changes else None
 
-    def leave_news(self, leave: Change) -> News:
+    def leave_news(self, leave: EntryChange) -> News:
         """Return the news that this node leaves, which members acknowledge."""
         return News(self._me, self._spread.next_number(), 0, True, (leave,))
 

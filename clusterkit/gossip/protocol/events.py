@@ -10,13 +10,13 @@ from clusterkit.gossip.liveness.events import SignOfLife as SignOfLife  # noqa: 
 from clusterkit.gossip.liveness.events import Tick as Tick  # noqa: PLC0414 - the failure detector's too
 from clusterkit.gossip.members import MemberEvent
 from clusterkit.gossip.protocol.messages import RingMessage
-from clusterkit.gossip.replication.frames import Full, Verdict
+from clusterkit.gossip.replication.frames import Full, MembershipVerdict
 
 # -- events
 
 
 @dataclass(frozen=True, slots=True)
-class Started:
+class RingEntered:
     """The node entered a ring, as its only member for now. ``saved`` is the state of an earlier incarnation.
 
     With ``seeds``, the node counts as accepted only when a member confirms its incarnation. ``weight`` replaces any
@@ -109,7 +109,7 @@ class RequestDigests:
 
 
 Event = (
-    Started
+    RingEntered
     | LinkOpened
     | LinkLost
     | SignOfLife
@@ -200,7 +200,7 @@ class StartAgain:
 class Stopped:
     """This incarnation is no longer a member: it was removed, or superseded by a later incarnation."""
 
-    verdict: Verdict
+    verdict: MembershipVerdict
     is_automatic: bool = False
     """Whether it was removed for being down too long, and not by an operator."""
 

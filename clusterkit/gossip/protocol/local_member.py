@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.replication.entry import Claim, Rank
-from clusterkit.gossip.replication.frames import Change, Full, known_in
+from clusterkit.gossip.replication.frames import EntryChange, Full, known_in
 from clusterkit.gossip.replication.state import RingState
 
 _MAX_INC = (1 << 64) - 1
@@ -33,7 +33,7 @@ class LocalMember:
         self._ring.merge(saved, self._wall())
         self._saved_incarnation = known_in(saved, self._me.name).incarnation
 
-    def announce(self, meta: bytes | None = None, weight: int | None = None) -> Change:
+    def announce(self, meta: bytes | None = None, weight: int | None = None) -> EntryChange:
         """Write this node's address and metadata into the ring, and its ``weight`` if one is given."""
         self._meta = self._meta if meta is None else meta
         return self._ring.announce(self._me.host, self._me.port, self._meta, self._wall(), weight)

@@ -35,7 +35,7 @@ from clusterkit.gossip.protocol.chunks import GotPiece, Piece
 from clusterkit.gossip.protocol.fanout import TREES
 from clusterkit.gossip.replication import packing
 from clusterkit.gossip.replication.entry import Claim
-from clusterkit.gossip.replication.frames import Change, Clock, Delta, Full
+from clusterkit.gossip.replication.frames import Clock, Delta, EntryChange, Full
 from clusterkit.values.payload import PayloadError, decode, encode
 
 _MAX_ITEMS = 65_536  # items in one list
@@ -48,7 +48,7 @@ class Hello:
 
     node: NodeId
     settled: bool
-    change: Change | None
+    change: EntryChange | None
     claim: Claim
     about: Claim | None
     digests: Digests
@@ -108,7 +108,7 @@ class News:
     number: int
     tree: int
     wanted: bool
-    changes: tuple[Change, ...] = ()
+    changes: tuple[EntryChange, ...] = ()
     accusations: tuple[Accusation, ...] = ()
     refusals: tuple[Refusal, ...] = ()
 

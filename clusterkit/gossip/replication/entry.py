@@ -1,8 +1,8 @@
 """The values of the replicated ring: entries about members, and claims about their liveness.
 
-The two are separate. An `Entry` records what an administrator or a join decided, and a `Claim` records what failure
-detectors believe. Each change of an entry has a `Dot`: the n-th event of one incarnation of one node. No dot is used
-twice, because each incarnation is a separate `Writer`.
+The two are separate. A `MemberEntry` records what an administrator or a join decided, and a `Claim` records what
+failure detectors believe. Each change of an entry has a `Dot`: the n-th event of one incarnation of one node. No dot is
+used twice, because each incarnation is a separate `Writer`.
 
 An entry has two parts: the member itself writes its address, administrators write its
 weight. Concurrent entries stay *siblings* and are resolved when they are read, each part
@@ -43,13 +43,13 @@ class WriteStamp(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class MemberEntry:
     """The stored record of a member.
 
     The member writes ``incarnation``, ``announced``, ``host``, ``port`` and ``meta`` (a packed map, or
     empty); administrators write ``weighed`` and ``weight`` (1 to 1,000).
 
-    >>> Entry(7, WriteStamp(1, "a", 7), "127.0.0.1", 7022, b"", WriteStamp(1, "a", 7), 1).port
+    >>> MemberEntry(7, WriteStamp(1, "a", 7), "127.0.0.1", 7022, b"", WriteStamp(1, "a", 7), 1).port
     7022
     """
 
@@ -87,14 +87,14 @@ class Claim(NamedTuple):
     ready: bool
 
 
-def resolve(siblings: Mapping[Dot, Entry]) -> Entry:
+def resolve(siblings: Mapping[Dot, MemberEntry]) -> MemberEntry:
     """Resolve concurrent entries: the newest address of the highest incarnation, and the newest weight.
 
     No local clock is involved, so all replicas read equal siblings the same way. There must be
     at least one sibling.
 
-    >>> moved = Entry(7, WriteStamp(5, "a", 7), "10.0.0.2", 7022, b"", WriteStamp(1, "a", 7), 1)
-    >>> weighed = Entry(7, WriteStamp(1, "a", 7), "10.0.0.1", 7022, b"", WriteStamp(4, "b", 3), 9)
+    >>> moved = MemberEntry(7, WriteStamp(5, "a", 7), "10.0.0.2", 7022, b"", WriteStamp(1, "a", 7), 1)
+    >>> weighed = MemberEntry(7, WriteStamp(1, "a", 7), "10.0.0.1", 7022, b"", WriteStamp(4, "b", 3), 9)
     >>> read = resolve({Dot(Writer("a", 7), 2): moved, Dot(Writer("b", 3), 1): weighed})
     >>> read.host, read.weight
     ('10.0.0.2', 9)

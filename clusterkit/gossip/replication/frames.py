@@ -5,8 +5,8 @@ writer are known. A *floor* replaces the counts of all older incarnations of a n
 The *horizon* does the same for former members, whose names are then dropped: an incarnation below it that has no count
 was removed.
 
-A `Change` is one event, and names the events that it depends on. A `Delta` has exactly what a replica with a given
-clock, its *base*, lacks. A `Full` is a whole state, which is also saved to the state file.
+An `EntryChange` is one event, and names the events that it depends on. A `Delta` has exactly what a replica with a
+given clock, its *base*, lacks. A `Full` is a whole state, which is also saved to the state file.
 """
 
 from collections.abc import Mapping
@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
-from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Writer
+from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Writer
 
 HORIZON = "clusterkit.horizon"
 """The name whose floor is the horizon. It is stored and passed on like any other floor."""
@@ -48,7 +48,7 @@ class Clock:
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class EntryChange:
     """One event about a name: the entries that the name has afterwards, and the events that its writer knew.
 
     ``context`` has the newest known event of each writer about the name, including this event and
@@ -58,7 +58,7 @@ class Change:
 
     dot: Dot
     name: str
-    siblings: Mapping[Dot, Entry]
+    siblings: Mapping[Dot, MemberEntry]
     context: Mapping[Writer, int]
     fence: int
     floor: int
@@ -70,7 +70,7 @@ class DeltaItem:
     """One changed name in a delta: its siblings, and the last event of each writer about it."""
 
     name: str
-    siblings: Mapping[Dot, Entry]
+    siblings: Mapping[Dot, MemberEntry]
     log: Mapping[Writer, int]
     fence: int
     claim: Claim | None
@@ -90,7 +90,7 @@ class Full:
     """A whole state. ``forgotten`` says up to which events removal records were dropped."""
 
     clock: Clock
-    entries: Mapping[str, Mapping[Dot, Entry]]
+    entries: Mapping[str, Mapping[Dot, MemberEntry]]
     fences: Mapping[str, int]
     log: Mapping[Writer, Mapping[str, int]]
     forgotten: Mapping[Writer, int]
@@ -124,7 +124,7 @@ class ChangeOutcome(Enum):
     CLOSED = "closed"  # dropped: its incarnation was removed or superseded, or `RingState.accepts` refused it
 
 
-class Verdict(Enum):
+class MembershipVerdict(Enum):
     """Whether this process is a member of its ring, according to the state that it has received so far."""
 
     IN = "in"

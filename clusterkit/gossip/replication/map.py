@@ -13,12 +13,12 @@ from collections.abc import Iterable, Mapping
 
 from sortedcontainers import SortedDict
 
-from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, resolve
+from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, resolve
 from clusterkit.gossip.replication.history import hash64
 
 STRANGERS = 1_024
 """The maximum number of claims about names that are not visible."""
-_NONE: Mapping[Dot, Entry] = {}
+_NONE: Mapping[Dot, MemberEntry] = {}
 _NO_CLAIM = Claim(0, 0, Rank.ALIVE, ready=False)
 
 
@@ -35,8 +35,10 @@ class RingMap:
         self.view = 0
         self.fences: dict[str, int] = {}
         """In the order in which this replica learned of the removals."""
-        self._siblings: SortedDict[str, Mapping[Dot, Entry]] = SortedDict()  # only visible names; no value is empty
-        self._entries: dict[str, Entry] = {}  # the resolved entry of each name in `_siblings`
+        self._siblings: SortedDict[str, Mapping[Dot, MemberEntry]] = (
+            SortedDict()
+        )  # only visible names; no value is empty
+        self._entries: dict[str, MemberEntry] = {}  # the resolved entry of each name in `_siblings`
         self._claims: dict[str, Claim] = {}  # the highest claim about each name, even if its incarnation is outdated
         self._counted: dict[str, Claim] = {}  # the claims in the digest, as `claim` returns them, of visible names
         self._strangers: dict[str, None] = {}  # names with a claim that are not visible, the oldest first
@@ -55,11 +57,11 @@ class RingMap:
         """Return the visible names, in order."""
         return self._siblings.keys()
 
-    def entry(self, name: str) -> Entry | None:
+    def entry(self, name: str) -> MemberEntry | None:
         """Return the resolved entry of a name; None if it is not visible."""
         return self._entries.get(name)
 
-    def siblings(self, name: str) -> Mapping[Dot, Entry]:
+    def siblings(self, name: str) -> Mapping[Dot, MemberEntry]:
         """Return the concurrent entries of a name by their dots; empty if it is not visible."""
         return self._siblings.get(name, _NONE)
 
@@ -94,7 +96,7 @@ class RingMap:
 
     # -- writing
 
-    def set_siblings(self, name: str, siblings: Mapping[Dot, Entry]) -> None:
+    def set_siblings(self, name: str, siblings: Mapping[Dot, MemberEntry]) -> None:
         """Replace the entries of a name; entries of removed incarnations are dropped."""
         fence = self.fences.get(name, 0) if self._fenced else 0
         live = {dot: entry for dot, entry in siblings.items() if entry.incarnation > fence}
@@ -138,7 +140,7 @@ class RingMap:
         self._read_claim(name)
         return True
 
-    def _show(self, name: str, entry: Entry | None) -> None:
+    def _show(self, name: str, entry: MemberEntry | None) -> None:
         """Set the resolved entry, and update what depends on it."""
         before = self._entries.pop(name, None)
         if entry is not None:

@@ -27,8 +27,8 @@ from typing import Any
 
 from clusterkit.core.identity import check_name, format_host_port, parse_host_port
 from clusterkit.errors import MessageTooLarge, UsageError
-from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp
-from clusterkit.gossip.replication.frames import Change, Clock, Delta, DeltaItem, Full
+from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
+from clusterkit.gossip.replication.frames import Clock, Delta, DeltaItem, EntryChange, Full
 from clusterkit.values.payload import encode
 
 MAX_META = 4_096
@@ -36,7 +36,7 @@ MAX_WEIGHT = 1_000
 _MAX_ITEMS = 65_536
 _U64 = (1 << 64) - 1
 _MAX_TIME = (1 << 64) - (1 << 32)  # leaves room above, since a write is stamped above what it replaces
-_Siblings = Mapping[Dot, Entry]
+_Siblings = Mapping[Dot, MemberEntry]
 
 # -- packing
 
@@ -49,7 +49,7 @@ def encode_meta(meta: dict[str, Any]) -> bytes:
         raise UsageError(str(error)) from None
 
 
-class _Table:
+class _FrameTable:
     """The numbers of the names and writers in a frame to pack."""
 
     def __init__(self, names: Iterable[str], writers: Iterable[Writer]) -> None:
@@ -79,7 +79,7 @@ class _Table:
     def siblings(self, siblings: _Siblings) -> list[list[Any]]:
         return [self._sibling(dot, entry) for dot, entry in siblings.items()]
 
-    def _sibling(self, dot: Dot, entry: Entry) -> list[Any]:
+    def _sibling(self, dot: Dot, entry: MemberEntry) -> list[Any]:
         announced, weighed = self._stamp(entry.announced), self._stamp(entry.weighed)
         own = (entry.incarnation, *announced, entry.host, entry.port, entry.meta)
         return [self.writer[dot.writer], dot.n, *own, *weighed, entry.weight]
@@ -110,13 +110,13 @@ def pack_clock(clock: Clock) -> list[Any]:
     >>> pack_clock(Clock({Writer("a", 7): 3}, {"a": 7}))
     [[['a'], [7]], [[3], [0, 7]]]
     """
-    table = _Table(clock.floors, clock.counts)
+    table = _FrameTable(clock.floors, clock.counts)
     return [table.pack(), table.clock(clock)]
 
 
-def pack_change(change: Change) -> list[Any]:
+def pack_change(change: EntryChange) -> list[Any]:
     """Pack a change: about 110 bytes with names and hosts of common length."""
-    table = _Table([change.name], [change.dot.writer, *change.context, *_writers_of(change.siblings)])
+    table = _FrameTable([change.name], [change.dot.writer, *change.context, *_writers_of(change.siblings)])
     return [
         table.pack(),
         table.writer[change.dot.writer],
@@ -135,7 +135,7 @@ def pack_delta(delta: Delta) -> list[Any]:
     items = delta.items
     names = [*delta.base.floors, *delta.clock.floors, *(item.name for item in items)]
     used = [*delta.base.counts, *delta.clock.counts, *chain.from_iterable(item.log for item in items)]
-    table = _Table(names, [*used, *chain.from_iterable(_writers_of(item.siblings) for item in items)])
+    table = _FrameTable(names, [*used, *chain.from_iterable(_writers_of(item.siblings) for item in items)])
     return [
         table.pack(),
         table.clock(delta.base),
@@ -144,7 +144,7 @@ def pack_delta(delta: Delta) -> list[Any]:
     ]
 
 
-def _pack_item(item: DeltaItem, table: _Table) -> list[Any]:
+def _pack_item(item: DeltaItem, table: _FrameTable) -> list[Any]:
     siblings, log = table.siblings(item.siblings), table.by_writer(item.log)
     return [table.name[item.name], siblings, log, item.fence, pack_claim(item.claim)]
 
@@ -153,7 +153,7 @@ def pack_full(full: Full) -> list[Any]:
     """Pack a full state."""
     names = [*full.clock.floors, *full.entries, *full.fences, *full.claims, *chain.from_iterable(full.log.values())]
     used = [*full.clock.counts, *full.log, *full.forgotten]
-    table = _Table(names, [*used, *chain.from_iterable(map(_writers_of, full.entries.values()))])
+    table = _FrameTable(names, [*used, *chain.from_iterable(map(_writers_of, full.entries.values()))])
     return [
         table.pack(),
         table.clock(full.clock),
@@ -218,16 +218,16 @@ class _Tables:
     def by_writer(self, body: Any) -> dict[Writer, int]:
         return _pairs(body, self.writer)
 
-    def siblings(self, body: Any) -> dict[Dot, Entry]:
+    def siblings(self, body: Any) -> dict[Dot, MemberEntry]:
         return dict(self._sibling(*_fields(sibling, 11)) for sibling in _list(body))
 
-    def _sibling(self, writer: Any, n: Any, incarnation: Any, *parts: Any) -> tuple[Dot, Entry]:
+    def _sibling(self, writer: Any, n: Any, incarnation: Any, *parts: Any) -> tuple[Dot, MemberEntry]:
         time, announcer, host, port, meta, weighed, weigher, weight = parts
         if type(host) is not str or type(meta) is not bytes or len(meta) > MAX_META:
             raise TypeError("invalid host or metadata of an entry")
         parse_host_port(format_host_port(host, _int(port, 1, 65_535)))
         own = (_int(incarnation, 1), self._stamp(time, announcer), host, port, meta)
-        entry = Entry(*own, self._stamp(weighed, weigher), _int(weight, 1, MAX_WEIGHT))
+        entry = MemberEntry(*own, self._stamp(weighed, weigher), _int(weight, 1, MAX_WEIGHT))
         return Dot(self.writer(writer), _int(n, 1)), entry
 
     def _stamp(self, time: Any, writer: Any) -> WriteStamp:
@@ -259,11 +259,11 @@ def unpack_clock(body: Any) -> Clock:
     return _Tables(table).clock(clock)
 
 
-def unpack_change(body: Any) -> Change:
+def unpack_change(body: Any) -> EntryChange:
     """Unpack a change."""
     table, writer, n, name, siblings, context, fence, floor, claim = _fields(body, 9)
     read = _Tables(table)
-    return Change(
+    return EntryChange(
         Dot(read.writer(writer), _int(n, 1)),
         read.name(name),
         read.siblings(siblings),

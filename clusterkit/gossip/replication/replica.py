@@ -22,14 +22,14 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 
 from clusterkit.clocks.hybrid import HybridClock
-from clusterkit.gossip.replication.entry import Dot, Entry, Writer
+from clusterkit.gossip.replication.entry import Dot, MemberEntry, Writer
 from clusterkit.gossip.replication.frames import (
     HORIZON,
-    Change,
     ChangeOutcome,
     Clock,
     Delta,
     DeltaItem,
+    EntryChange,
     Full,
     Safeguards,
 )
@@ -45,13 +45,13 @@ class Parking:
 
     def __init__(self) -> None:
         self._waits_for: dict[Dot, Writer] = {}  # the writer that each change waits for, oldest first
-        self._waiting: dict[Writer, dict[Dot, Change]] = {}  # the same changes, by that writer
+        self._waiting: dict[Writer, dict[Dot, EntryChange]] = {}  # the same changes, by that writer
         self._parts = 0  # the sum of `_parts` over all changes, at most `_MAX_PARTS`
 
     def __len__(self) -> int:
         return len(self._waits_for)
 
-    def park(self, change: Change, writer: Writer) -> None:
+    def park(self, change: EntryChange, writer: Writer) -> None:
         """Park a change until an event of the writer arrives."""
         self._drop(change.dot)
         self._waits_for[change.dot] = writer
@@ -60,7 +60,7 @@ class Parking:
         while len(self._waits_for) > PARKED or self._parts > _MAX_PARTS:
             self._drop(next(iter(self._waits_for)))
 
-    def take(self, writer: Writer) -> list[Change]:
+    def take(self, writer: Writer) -> list[EntryChange]:
         """Remove and return the changes that wait for the writer, in the order in which they were parked."""
         changes = self._waiting.pop(writer, {})
         for dot, change in changes.items():
@@ -68,7 +68,7 @@ class Parking:
             self._parts -= _parts(change)
         return list(changes.values())
 
-    def take_all(self) -> list[Change]:
+    def take_all(self) -> list[EntryChange]:
         """Remove and return all changes, in the order in which they were parked."""
         changes = [self._waiting[writer][dot] for dot, writer in self._waits_for.items()]
         self._waits_for.clear()
@@ -84,24 +84,24 @@ class Parking:
                 del self._waiting[writer]
 
 
-def _parts(change: Change) -> int:
+def _parts(change: EntryChange) -> int:
     return len(change.siblings) + len(change.context)
 
 
-_NONE: Mapping[Dot, Entry] = {}
+_NONE: Mapping[Dot, MemberEntry] = {}
 
 
-class Replica:
+class RingReplica:
     """The entries, claims and known events of one member.
 
     ``skew`` is the largest number of seconds by which a received timestamp was ahead of the wall clock, among the
     timestamps that were too far ahead for the hybrid clock to follow.
 
     >>> from clusterkit.gossip.replication.entry import WriteStamp
-    >>> one, two = (Replica(HybridClock(), Safeguards()) for _ in range(2))
+    >>> one, two = (RingReplica(HybridClock(), Safeguards()) for _ in range(2))
     >>> dot, stamp = Dot(Writer("a", 7), 1), WriteStamp(5, "a", 7)
-    >>> entry = Entry(7, stamp, "10.0.0.1", 7022, b"", stamp, 1)
-    >>> one.deliver(Change(dot, "a", {dot: entry}, {dot.writer: 1}, 0, 0, None), wall=0.0)
+    >>> entry = MemberEntry(7, stamp, "10.0.0.1", 7022, b"", stamp, 1)
+    >>> one.deliver(EntryChange(dot, "a", {dot: entry}, {dot.writer: 1}, 0, 0, None), wall=0.0)
     <ChangeOutcome.NEW: 'new'>
     >>> two.apply(one.answer(two.history.clock()), wall=0.0), two.digest == one.digest
     (True, True)
@@ -139,18 +139,18 @@ class Replica:
 
     # -- one change
 
-    def deliver(self, change: Change, wall: float) -> ChangeOutcome:
+    def deliver(self, change: EntryChange, wall: float) -> ChangeOutcome:
         """Incorporate, park or drop another member's change, and then the changes that waited for it (R3, R10)."""
-        ready: deque[Change] = deque()
+        ready: deque[EntryChange] = deque()
         delivery = self._take(change, wall, ready)
         self._take_all(ready, wall)
         return delivery
 
-    def _take_all(self, ready: deque[Change], wall: float) -> None:
+    def _take_all(self, ready: deque[EntryChange], wall: float) -> None:
         while ready:
             self._take(ready.popleft(), wall, ready)
 
-    def _take(self, change: Change, wall: float, ready: deque[Change]) -> ChangeOutcome:
+    def _take(self, change: EntryChange, wall: float, ready: deque[EntryChange]) -> ChangeOutcome:
         """Incorporate, park or drop one change (R3, R10); add to ``ready`` the changes that can follow."""
         if self.history.covers(*change.dot):
             return ChangeOutcome.KNOWN
@@ -163,7 +163,7 @@ class Replica:
         ready.extend(self._incorporate(change, wall))
         return ChangeOutcome.NEW
 
-    def _blocker(self, change: Change) -> Writer | None:
+    def _blocker(self, change: EntryChange) -> Writer | None:
         """Return a writer whose event the change waits for, or None.
 
         A change that carries a higher floor waits for the retirement that set this floor (R9). Only the retirement has
@@ -179,7 +179,7 @@ class Replica:
         raises_floor = change.floor > self.history.floors.get(change.name, 0)
         return retired if raises_floor and writer != retired else None
 
-    def _incorporate(self, change: Change, wall: float) -> list[Change]:
+    def _incorporate(self, change: EntryChange, wall: float) -> list[EntryChange]:
         """Merge ``change`` into this replica, and return the parked changes that were waiting for it."""
         name, context = change.name, change.context
         siblings = self._joined(name, change.siblings, lambda writer, n: context.get(writer, 0) >= n, wall)
@@ -249,8 +249,8 @@ class Replica:
         self._take_all(deque(self.parking.take_all()), wall)
 
     def _joined(
-        self, name: str, theirs: Mapping[Dot, Entry], covers: Callable[[Writer, int], bool], wall: float
-    ) -> Mapping[Dot, Entry]:
+        self, name: str, theirs: Mapping[Dot, MemberEntry], covers: Callable[[Writer, int], bool], wall: float
+    ) -> Mapping[Dot, MemberEntry]:
         """Return the join of our siblings of ``name`` with ``theirs``, the siblings of another replica.
 
         ``covers(writer, n)`` says whether the other replica knows the n-th event of a writer.
@@ -265,7 +265,7 @@ class Replica:
                 self._follow(entry, wall)
         return kept
 
-    def _set_siblings(self, name: str, siblings: Mapping[Dot, Entry]) -> None:
+    def _set_siblings(self, name: str, siblings: Mapping[Dot, MemberEntry]) -> None:
         """Store entries, but drop any entry of a forgotten member. A stale peer may have copied it into its event."""
         if not self.history.incarnations(name):
             horizon = self.history.current.horizon
@@ -276,7 +276,7 @@ class Replica:
             }
         self.map.set_siblings(name, siblings)
 
-    def _follow(self, entry: Entry, wall: float) -> None:
+    def _follow(self, entry: MemberEntry, wall: float) -> None:
         """Advance the hybrid clock to the stamps in another replica's ``entry``, and record the clock skew (R2a)."""
         for stamp in (entry.announced, entry.weighed):
             self.skew = max(self.skew, self._hlc.observe(stamp.time, wall))

@@ -4,7 +4,7 @@ The rules R1 to R14 are in docs/contributing/wire.md, "Merging states"; comments
 they follow. tests/simulation/membership/ring_model.py lists the invariants.
 `clusterkit.gossip.replication.replica` joins this state with the states of other members.
 
-- A write is applied immediately and returned as a `Change` for the others. It
+- A write is applied immediately and returned as an `EntryChange` for the others. It
   replaces all entries of the name that this replica has, and its stamp is above theirs.
 - A process that was removed, or superseded by a later incarnation of its name, writes nothing.
 - An incarnation is never resumed: each one is a separate `Writer` with its own counts.
@@ -20,9 +20,9 @@ from dataclasses import replace
 from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.core.identity import automatic_fence, is_automatic_fence
 from clusterkit.errors import UsageError
-from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp
-from clusterkit.gossip.replication.frames import Change, Clock, Full, Safeguards, Verdict
-from clusterkit.gossip.replication.replica import Replica
+from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
+from clusterkit.gossip.replication.frames import Clock, EntryChange, Full, MembershipVerdict, Safeguards
+from clusterkit.gossip.replication.replica import RingReplica
 
 _TOP_INCARNATION = (1 << 64) - 1
 _TOP_TIME = (1 << 64) - (1 << 32)  # of a stamp that others accept
@@ -31,8 +31,8 @@ _SAFE = Safeguards()
 _NOTHING: Mapping[Writer, int] = {}
 
 
-class RingState(Replica):
-    """One member's `Replica` of the ring, with what that member reads and writes. It is empty at first.
+class RingState(RingReplica):
+    """One member's `RingReplica` of the ring, with what that member reads and writes. It is empty at first.
 
     >>> a, b = RingState(Writer("a", 7)), RingState(Writer("b", 8))
     >>> b.deliver(a.announce("10.0.0.1", 7022, b"", wall=1000.0), wall=1000.0)
@@ -48,7 +48,7 @@ class RingState(Replica):
         self.me = me
         self._reported: set[str] = set()  # the other members that have reported the same digest as ours
         self._reported_view = 0  # the `view_hash` for which those reports count
-        self._own_change: Change | None = None  # the newest change by this process about itself
+        self._own_change: EntryChange | None = None  # the newest change by this process about itself
         self.former_weights: dict[str, int] = {}
         """The weights with which former members return, where they are not 1. They are not replicated."""
 
@@ -65,11 +65,11 @@ class RingState(Replica):
     def __len__(self) -> int:
         return len(self.map)
 
-    def entry(self, name: str) -> Entry | None:
+    def entry(self, name: str) -> MemberEntry | None:
         """Return the entry of a name, with its siblings resolved; None if it is not visible."""
         return self.map.entry(name)
 
-    def siblings(self, name: str) -> Mapping[Dot, Entry]:
+    def siblings(self, name: str) -> Mapping[Dot, MemberEntry]:
         """Return the concurrent entries of a name."""
         return self.map.siblings(name)
 
@@ -96,17 +96,21 @@ class RingState(Replica):
         """Return a 64-bit hash of the visible names with their incarnations, and of the fences."""
         return self.map.view
 
-    def verdict(self) -> Verdict:
+    def verdict(self) -> MembershipVerdict:
         """Return whether this process is in the ring, removed, superseded or not announced yet (R11).
 
         The verdict rests on the state that this process has received so far.
         """
         if self.fence(self.me.name) >= self.me.incarnation:
-            return Verdict.REMOVED
+            return MembershipVerdict.REMOVED
         if self.known(self.me.name) > self.me.incarnation:
-            return Verdict.SUPERSEDED
+            return MembershipVerdict.SUPERSEDED
         own = self.siblings(self.me.name).values()
-        return Verdict.IN if any(entry.incarnation == self.me.incarnation for entry in own) else Verdict.UNANNOUNCED
+        return (
+            MembershipVerdict.IN
+            if any(entry.incarnation == self.me.incarnation for entry in own)
+            else MembershipVerdict.UNANNOUNCED
+        )
 
     def take_changed(self) -> list[str]:
         """Return and reset the names whose entry, fence or claim changed since the last call, in order, each once."""
@@ -114,13 +118,13 @@ class RingState(Replica):
 
     # -- writing
 
-    def announce(self, host: str, port: int, meta: bytes, wall: float, weight: int | None = None) -> Change:
+    def announce(self, host: str, port: int, meta: bytes, wall: float, weight: int | None = None) -> EntryChange:
         """Write this process's address. Without ``weight``, the member keeps its weight."""
         return self._enter(self.me, host, port, meta, wall, weight)
 
     def insert(
         self, name: str, host: str, port: int, wall: float, weight: int | None = None, meta: bytes = b""
-    ) -> Change:
+    ) -> EntryChange:
         """Add a node on a user's request, and return the change.
 
         The entry gets a lower incarnation than any process that will join under ``name`` (R6a).
@@ -131,12 +135,12 @@ class RingState(Replica):
             raise UsageError(f"{name!r} cannot be inserted again: no incarnation is higher than the removed one")
         return self._enter(Writer(name, removed + 1), host, port, meta, wall, weight)
 
-    def update(self, name: str, weight: int, wall: float) -> Change:
+    def update(self, name: str, weight: int, wall: float) -> EntryChange:
         """Set the weight of a member, and keep its address and metadata."""
         entry = self._visible(name)
         return self._write(name, replace(entry, weighed=self._stamp(name, wall), weight=weight))
 
-    def remove(self, name: str, *, automatic: bool = False) -> Change:
+    def remove(self, name: str, *, automatic: bool = False) -> EntryChange:
         """Remove all known incarnations of a member (R6). The fence tells whether the removal was ``automatic``.
 
         Removing a name again after its automatic removal raises the fence by one, which takes that mark off.
@@ -151,7 +155,7 @@ class RingState(Replica):
         fence = min(automatic_fence(known), _TOP_INCARNATION) if automatic else known
         return self._write(name, None, fence=fence)
 
-    def leave(self) -> Change:
+    def leave(self) -> EntryChange:
         """Remove this process, and claim that it has left by itself (R6b)."""
         self._visible(self.me.name)
         self._check_may_write()
@@ -160,17 +164,17 @@ class RingState(Replica):
         removal = self._write(self.me.name, None, fence=self.known(self.me.name))
         return replace(removal, claim=left)
 
-    def own_change(self) -> Change | None:
+    def own_change(self) -> EntryChange | None:
         """Return the newest change by this process about itself, with its current claim.
 
         None if this process is not in the ring. The change is kept rather than made again from the
         current entry, because the incarnations that it replaced may be retired and in no log.
         """
-        if self._own_change is None or self.verdict() is not Verdict.IN:
+        if self._own_change is None or self.verdict() is not MembershipVerdict.IN:
             return None
         return replace(self._own_change, claim=self.map.stored_claim(self.me.name))
 
-    def _enter(self, who: Writer, host: str, port: int, meta: bytes, wall: float, weight: int | None) -> Change:
+    def _enter(self, who: Writer, host: str, port: int, meta: bytes, wall: float, weight: int | None) -> EntryChange:
         weighed = stamp = self._stamp(who.name, wall)
         if weight is None and (before := self.entry(who.name)) is not None:  # a new address keeps the weight
             weighed, weight = before.weighed, before.weight
@@ -178,9 +182,9 @@ class RingState(Replica):
             # The times 0 and 1 rank the default below a former weight, and both below any weight that was given.
             weight = self.former_weights.get(who.name, 1)
             weighed = WriteStamp(0 if weight == 1 else 1, *self.me)
-        return self._write(who.name, Entry(who.incarnation, stamp, host, port, meta, weighed, weight))
+        return self._write(who.name, MemberEntry(who.incarnation, stamp, host, port, meta, weighed, weight))
 
-    def _visible(self, name: str) -> Entry:
+    def _visible(self, name: str) -> MemberEntry:
         entry = self.entry(name)
         if entry is None:
             raise UsageError(f"{name!r} is not a member")
@@ -188,7 +192,7 @@ class RingState(Replica):
 
     def _check_may_write(self) -> None:
         verdict = self.verdict()
-        if verdict in (Verdict.REMOVED, Verdict.SUPERSEDED):
+        if verdict in (MembershipVerdict.REMOVED, MembershipVerdict.SUPERSEDED):
             raise UsageError(f"{self.me.name!r} was {verdict.value}: it must join again before it can change the ring")
 
     def _stamp(self, name: str, wall: float) -> WriteStamp:
@@ -205,8 +209,8 @@ class RingState(Replica):
         return context
 
     def _write(
-        self, name: str, entry: Entry | None, *, fence: int = 0, retired: Mapping[Writer, int] = _NOTHING
-    ) -> Change:
+        self, name: str, entry: MemberEntry | None, *, fence: int = 0, retired: Mapping[Writer, int] = _NOTHING
+    ) -> EntryChange:
         """Replace all entries of a name. All events of this process come from here."""
         self._check_may_write()
         dot = Dot(self.me, self.history.counts.get(self.me, 0) + 1)
@@ -221,13 +225,15 @@ class RingState(Replica):
             self._own_change = change
         return change
 
-    def _change(self, dot: Dot, name: str, context: Mapping[Writer, int]) -> Change:
+    def _change(self, dot: Dot, name: str, context: Mapping[Writer, int]) -> EntryChange:
         floor = self.history.floors.get(name, 0)
-        return Change(dot, name, self.siblings(name), context, self.fence(name), floor, self.map.stored_claim(name))
+        return EntryChange(
+            dot, name, self.siblings(name), context, self.fence(name), floor, self.map.stored_claim(name)
+        )
 
     # -- agreement on retirement (R9)
 
-    def retire(self) -> Change | None:
+    def retire(self) -> EntryChange | None:
         """Retire the event counts of this node's older incarnations, and return the change.
 
         Return None if there are no such counts, or if this process is not in the ring. Also return None if some member
@@ -237,7 +243,7 @@ class RingState(Replica):
         name, incarnation = self.me
         old = [Writer(name, known) for known in self.history.incarnations(name) if known < incarnation]
         entry = self.entry(name)
-        if not old or entry is None or self.verdict() is not Verdict.IN or not self._all_reported():
+        if not old or entry is None or self.verdict() is not MembershipVerdict.IN or not self._all_reported():
             return None
         return self._write(name, entry, retired={writer: self.history.counts[writer] for writer in old})
 
@@ -279,7 +285,7 @@ class RingState(Replica):
         is_true = clock.counts.get(self.me, 0) <= history.counts.get(self.me, 0)
         return is_true and writers <= MAX_NAMES and known + added <= 8 * MAX_NAMES
 
-    def full_for(self, joining: Writer, change: Change | None) -> Full:
+    def full_for(self, joining: Writer, change: EntryChange | None) -> Full:
         """Return the full state to send to the node ``joining``, which has sent ``change`` about itself.
 
         If the node's incarnation is below the horizon, or the node has restored the state of a forgotten incarnation,

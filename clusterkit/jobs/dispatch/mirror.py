@@ -7,7 +7,7 @@ from math import inf
 from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import ValueUnreadable
 from clusterkit.jobs.dispatch.liveness import Liveness
-from clusterkit.jobs.model.backlog import Backlog
+from clusterkit.jobs.model.backlog import JobBacklog
 from clusterkit.jobs.model.info import fits_none
 from clusterkit.jobs.model.records import (
     CRON,
@@ -41,7 +41,7 @@ class Mirror:
 
     def __init__(self, liveness: Liveness) -> None:
         self.liveness = liveness
-        self.backlog = Backlog()
+        self.backlog = JobBacklog()
         self.leases: dict[str, WorkerRecord] = {}
         self.schedules: dict[str, ScheduleRecord] = {}
         self.saved: dict[str, Declaration] = {}

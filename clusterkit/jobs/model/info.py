@@ -170,7 +170,7 @@ class ScheduleInfo:
     queue: str | None = None
 
 
-class Tally(NamedTuple):
+class JobGroupCount(NamedTuple):
     """The number of jobs with one state, name and lane. For ready jobs, also the oldest and since when it is ready."""
 
     state: str
@@ -251,8 +251,10 @@ def count_jobs(
     tally: Iterable[Sequence[Any]], workers: Mapping[str, WorkerRecord], paused: Collection[str], wall: float
 ) -> list[JobCounts]:
     """Count the jobs of each name that has jobs or workers, or is paused."""
-    groups: dict[str, list[Tally]] = {name: [] for name in chain(paused, *(worker.jobs for worker in workers.values()))}
-    for group in map(Tally._make, tally):
+    groups: dict[str, list[JobGroupCount]] = {
+        name: [] for name in chain(paused, *(worker.jobs for worker in workers.values()))
+    }
+    for group in map(JobGroupCount._make, tally):
         if group.state == CANCELLED and MISSED in group.lane:  # as the index has it
             groups.setdefault(group.name, []).append(group._replace(state=EXPIRED))
         elif group.state in STATES:

@@ -59,7 +59,7 @@ class Diverged(BaseException):
     """Leaves the function of a job that does not fit its stored steps. The job fails even if it is caught."""
 
 
-class Link(Protocol):
+class StepLink(Protocol):
     """How a job's function reaches its worker."""
 
     async def ask(self, operation: str, *args: Any) -> Any:
@@ -82,7 +82,7 @@ class Owner(Protocol):
 
 
 @dataclass(slots=True)
-class Call:
+class StepCall:
     """One call of ``step``, ``sleep``, ``call``, ``map`` or ``wait``."""
 
     key: str
@@ -103,7 +103,7 @@ class Call:
 class Run:
     """The calls of one attempt. Any thread may make them."""
 
-    def __init__(self, owner: Owner, link: Link, began: float) -> None:
+    def __init__(self, owner: Owner, link: StepLink, began: float) -> None:
         self.is_suspended = False
         self._divergence: FailJob | None = None
         self._owner, self._link = owner, link
@@ -120,7 +120,7 @@ class Run:
         self._tasks = Tasks("steps", logged=False)
 
     async def ask(self, operation: str, *args: Any) -> Any:
-        """Run an operation through `Link.ask`. In a thread without an event loop, this blocks."""
+        """Run an operation through `StepLink.ask`. In a thread without an event loop, this blocks."""
         work = self._link.ask(operation, *args)
         return await work if running_loop() else self._link.wait(work)
 
@@ -142,17 +142,17 @@ class Run:
 
     # -- all calls
 
-    def begin(self, key: str, step: Step, work: Work, *, is_nested: bool) -> Call:
-        """Record a call at the moment when the job's function makes it, and return its `Call`.
+    def begin(self, key: str, step: Step, work: Work, *, is_nested: bool) -> StepCall:
+        """Record a call at the moment when the job's function makes it, and return its `StepCall`.
 
         This cannot wait until the call is awaited, because the task that awaits the call may start later.
         """
         pause = 0.0 if self._is_reacting else wall_time() - self._began
         begun, arguments = self._failures.begin(key, work), arguments_of(work)
         step = step._replace(arguments=digests_of(arguments))
-        return Call(key, step, is_nested, not is_nested and self._branches.open(), pause, work, begun, arguments)
+        return StepCall(key, step, is_nested, not is_nested and self._branches.open(), pause, work, begun, arguments)
 
-    async def take(self, call: Call, perform: Callable[[Call], Awaitable[R]]) -> R:
+    async def take(self, call: StepCall, perform: Callable[[StepCall], Awaitable[R]]) -> R:
         """Return the result of ``perform(call)``, and then remove ``call`` from the calls that are under way.
 
         If the run is over, raise `asyncio.CancelledError` instead of performing the call.
@@ -171,7 +171,7 @@ class Run:
                 self._returned_at = wall_time()
                 self._branches.calls.__exit__()
 
-    async def _open(self, call: Call) -> None:
+    async def _open(self, call: StepCall) -> None:
         """Ask the worker for the `Overview` of the stored steps, which a run needs before its first call.
 
         Other branches wait for the branch that reads. They then continue together, so that their writes share a commit.
@@ -193,7 +193,7 @@ class Run:
             self._overview = overview
             self._branches.order = StepOrder(overview.positions, overview.latest, wall_time())
 
-    async def _find(self, call: Call) -> tuple[Step | None, bool]:
+    async def _find(self, call: StepCall) -> tuple[Step | None, bool]:
         """Return the stored step of a call, and whether the worker is stopping."""
         branches = self._branches
         if self._overview is None:
@@ -215,7 +215,7 @@ class Run:
             self._divergence = self._divergence or error
             raise Diverged(str(error)) from None
 
-    async def _turn(self, call: Call) -> None:
+    async def _turn(self, call: StepCall) -> None:
         """Wait until a call that has ended may return.
 
         That takes long if another branch awaits something besides its calls. A timeout around this call may then
@@ -257,13 +257,13 @@ class Run:
             self._incomplete.add((name_of(error), ", ".join(packer.lost)))
         return step
 
-    def _failure(self, call: Call, error: Exception) -> Exception:
+    def _failure(self, call: StepCall, error: Exception) -> Exception:
         self._failures.add(call.key, call.work, call.begun, error)
         return error
 
     # -- steps
 
-    async def step(self, call: Call, results: Results, invoke: Callable[[], Awaitable[Any]]) -> Any:
+    async def step(self, call: StepCall, results: Results, invoke: Callable[[], Awaitable[Any]]) -> Any:
         """Return the stored result of a step, or else invoke its function."""
         is_new, task = True, asyncio.current_task() if running_loop() else None
         earlier = 0 if task is None else task.cancelling()  # requests that the function has dealt with
@@ -301,7 +301,7 @@ class Run:
             raise self._failure(call, unpack_failure(stored.exception))
         return self._require(unpack)
 
-    def _note_cancellation(self, call: Call) -> None:
+    def _note_cancellation(self, call: StepCall) -> None:
         is_ordered = call.takes_turns and self._branches.is_ordered
         self._unsaved[call.key] = call.step._replace(
             cancelled_after=max(wall_time() - self._began, QUIET),
@@ -310,7 +310,7 @@ class Run:
         )
         self._spawn(self._save())  # the branch itself must not be delayed
 
-    async def _await_cancellation(self, call: Call, stored: Step) -> None:
+    async def _await_cancellation(self, call: StepCall, stored: Step) -> None:
         """Give the function time to cancel a step again, by a timeout or because another branch wins."""
         try:
             with self._branches.held:
@@ -322,7 +322,7 @@ class Run:
         if call.takes_turns:
             self._branches.order.leave(call.key)
 
-    async def _perform(self, call: Call, results: Results, invoke: Callable[[], Awaitable[Any]]) -> Step:
+    async def _perform(self, call: StepCall, results: Results, invoke: Callable[[], Awaitable[Any]]) -> Step:
         """Invoke the function of a new step, and store its result or its exception."""
         problem = f"the result of step {call.step.name!r} cannot be stored"
         with self._branches.running:
@@ -352,7 +352,7 @@ class Run:
                 self._failure(call, error)
                 raise
 
-    async def _store(self, call: Call, step: Step) -> Step:
+    async def _store(self, call: StepCall, step: Step) -> Step:
         wall = wall_time()
         if call.takes_turns and self._branches.is_ordered:
             step = step._replace(position=self._branches.order.place(call.key, wall), pause=call.pause)
@@ -362,7 +362,7 @@ class Run:
 
     # -- waits
 
-    async def wait(self, call: Call, awaited: Sleep) -> Any:
+    async def wait(self, call: StepCall, awaited: Sleep) -> Any:
         """Return the result of a wait if it has ended, or else suspend the job."""
         try:
             stored, end = await self._start(call, awaited)
@@ -386,11 +386,11 @@ class Run:
         assert self._overview is not None
         return self._overview.max_payload
 
-    def lock_for(self, call: Call) -> asyncio.Lock | None:
+    def lock_for(self, call: StepCall) -> asyncio.Lock | None:
         """Return the lock that keeps concurrent waits for values of one name in their order."""
         return self._branches.locks.setdefault(call.step.channel, asyncio.Lock()) if call.takes_turns else None
 
-    async def _start(self, call: Call, awaited: Sleep) -> tuple[Step, End | None]:
+    async def _start(self, call: StepCall, awaited: Sleep) -> tuple[Step, End | None]:
         """Store a wait if it is new, and return its step and its `End`, which is None if no end was found.
 
         Child jobs are started even if their branch is cancelled meanwhile. Otherwise a later run might start them.
@@ -408,7 +408,7 @@ class Run:
             return await start()
         return await asyncio.shield(self._spawn(start()))
 
-    async def _until_ended(self, call: Call, awaited: Sleep, step: Step, end: End | None) -> End:
+    async def _until_ended(self, call: StepCall, awaited: Sleep, step: Step, end: End | None) -> End:
         branches = self._branches
         assert self._overview is not None
         if call.takes_turns:
@@ -430,7 +430,7 @@ class Run:
 
     # -- ending the run
 
-    async def _leave(self, call: Call, wait: Step | None) -> None:
+    async def _leave(self, call: StepCall, wait: Step | None) -> None:
         """Keep a call from continuing, so that the job can be suspended.
 
         ``wait`` is the call's unfinished wait. It is None for a step that must not start because the worker is

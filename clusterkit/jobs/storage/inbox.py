@@ -46,7 +46,7 @@ def _hashed(text: str) -> str:
     return sha256(text.encode()).hexdigest()[:24]
 
 
-class Inbox:
+class JobInbox:
     """The values of one job. All methods raise the errors of the store."""
 
     def __init__(self, store: Store, generation: str) -> None:

@@ -20,7 +20,7 @@ from typing import Final
 
 from clusterkit.jobs.model.history import Step
 from clusterkit.jobs.model.records import FINAL, JOB, WAITING, JobRecord, job_id_of, load
-from clusterkit.jobs.storage.inbox import STEP, Inbox, address_of
+from clusterkit.jobs.storage.inbox import STEP, JobInbox, address_of
 from clusterkit.jobs.storage.table import BATCH, JobTable
 from clusterkit.runtime import in_batches, rng, wall_time
 
@@ -146,7 +146,7 @@ class Waking:
     # -- looking
 
     async def _has_value(self, record: JobRecord, words: list[str]) -> bool:
-        inbox = Inbox(self._store, record.generation)
+        inbox = JobInbox(self._store, record.generation)
         addresses = dict.fromkeys(word[1:].partition(":")[0] for word in words if word.startswith(_VALUE))
         return any(await in_batches(BATCH, map(inbox.read, addresses)))
 

@@ -22,7 +22,7 @@ from clusterkit.jobs.model import transitions, uniqueness
 from clusterkit.jobs.model.history import NEVER, Blame, End, Overview, Step, overview_of, to_forget
 from clusterkit.jobs.model.records import HISTORY, JobRecord
 from clusterkit.jobs.storage.family import Families, each, forget_failure, named_prefix
-from clusterkit.jobs.storage.inbox import Inbox, SentValue, address_of
+from clusterkit.jobs.storage.inbox import JobInbox, SentValue, address_of
 from clusterkit.jobs.storage.table import JobTable
 from clusterkit.jobs.storage.waking import Waking
 from clusterkit.jobs.storage.watches import JobIds
@@ -143,7 +143,7 @@ class StepStore:
 
     async def sent(self, name: str, slot: int) -> SentValue | None:
         """Return the n-th value that was sent under a name, if there is one."""
-        return await Inbox(self._store, self._job.generation).read(address_of(name, slot))
+        return await JobInbox(self._store, self._job.generation).read(address_of(name, slot))
 
     async def children(self, key: str) -> End | None:
         """Start the children of the step ``key`` that have yet to be started, and return how the children have ended.

@@ -23,7 +23,7 @@ from typing import NamedTuple
 from clusterkit.errors import ClusterError
 from clusterkit.keyed.alarms.listing import AlarmListing, Due
 from clusterkit.keyed.alarms.setting import REPORT_AFTER
-from clusterkit.keyed.model.backlog import Backlog
+from clusterkit.keyed.model.backlog import AlarmBacklog
 from clusterkit.keyed.model.notices import HORIZON, RECORDED, notice_time
 from clusterkit.keyed.model.snapshot import Alarm
 from clusterkit.keyed.placement.owners import ActorOwners
@@ -70,7 +70,7 @@ class AlarmClock:
         self._sleepers = sleepers
         self._times: dict[str, float] = {}  # each of these keys has a timer, is in `_unsorted`, or waits in the backlog
         self._timers: dict[str, asyncio.TimerHandle] = {}
-        self._backlog = Backlog(limit)
+        self._backlog = AlarmBacklog(limit)
         self._has_work = asyncio.Event()
         self._unsorted: set[str] = set()  # overdue keys that join the backlog when the older ones have been read too
         self._failing: dict[str, list[FailingAlarm]] = {}  # only for keys that have a time

@@ -12,10 +12,10 @@ LONGEST_SLOT = 10.0
 """The seconds after which a key must give up its slot, so that handlers that hang do not stop the other alarms."""
 
 
-class Backlog:
+class AlarmBacklog:
     """The overdue keys of one class, of which at most ``limit`` have a slot.
 
-    >>> backlog = Backlog(limit=1)
+    >>> backlog = AlarmBacklog(limit=1)
     >>> backlog.add("new", since=20.0), backlog.add("old", since=10.0)
     (None, None)
     >>> backlog.take(now=0.0), backlog.take(now=0.0)

@@ -9,12 +9,12 @@ Rules:
 - So postponing an alarm usually writes no notice. Once a notice is within `HORIZON` and its alarms are not, the next
   write or the key's owner moves it. A distant alarm therefore has its notice at its own time or at the `RECORDED` time.
 - A notice is deleted only after its replacement has been written, and only in the version that was read before the
-  snapshot. While the snapshot that it announces may still be on its way, it stays (`Notice.is_pending`).
+  snapshot. While the snapshot that it announces may still be on its way, it stays (`AlarmNotice.is_pending`).
 
 A stored snapshot may lack its notice all the same. `Coverage` records where the missing notices have been added.
 
 Format 1 has ``[1, key, base, written]`` under ``at/<time in 12 digits>/<digest of the key>``, and
-``[1, era, round, places, fired, cursor]`` under ``coverage``. These are the fields of `Notice` and `Coverage`.
+``[1, era, round, places, fired, cursor]`` under ``coverage``. These are the fields of `AlarmNotice` and `Coverage`.
 """
 
 from collections.abc import Mapping
@@ -56,7 +56,7 @@ def notice_name(key: str, time: int) -> str:
     return f"{NOTICES}{time:012d}/{sha256(key.encode()).hexdigest()[:32]}"
 
 
-class Notice(NamedTuple):
+class AlarmNotice(NamedTuple):
     """One entry of the index."""
 
     key: str
@@ -79,11 +79,11 @@ class Notice(NamedTuple):
         return [FORMAT, self.key, self.base, self.written]
 
     @staticmethod
-    def unpack(name: str, value: Any) -> "Notice | None":
+    def unpack(name: str, value: Any) -> "AlarmNotice | None":
         """Return the notice in an entry of the store, or None if the entry is not a valid notice."""
         match name.split("/"), value:
             case [_, time, _], [1, str(key), str() | None as base, float(written)] if time.isdecimal():
-                return Notice(key, int(time), base, written)
+                return AlarmNotice(key, int(time), base, written)
         return None
 
     def is_pending(self, version: str, now: float) -> bool:

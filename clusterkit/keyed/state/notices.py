@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from clusterkit.errors import Conflict, NoQuorum
-from clusterkit.keyed.model.notices import COVERAGE, NOTICES, Coverage, Notice, notice_name
+from clusterkit.keyed.model.notices import COVERAGE, NOTICES, AlarmNotice, Coverage, notice_name
 from clusterkit.runtime import wall_time
 from clusterkit.store.store import Store
 
@@ -25,7 +25,7 @@ class Needed(NamedTuple):
 class StoredNotice(NamedTuple):
     """A notice with its version."""
 
-    notice: Notice
+    notice: AlarmNotice
     version: str
 
 
@@ -40,7 +40,7 @@ class NoticeStore:
 
         An existing notice gets a new version, so a concurrent `remove` of the former version has no effect.
         """
-        notice = Notice(key, time, base, wall_time())
+        notice = AlarmNotice(key, time, base, wall_time())
         await self._store.put(notice.name, notice.pack())
 
     async def add_missing(self, needed: Sequence[Needed]) -> None:
@@ -50,13 +50,15 @@ class NoticeStore:
         """
         names = {need: {notice_name(need.key, time) for time in _times_of(need)} for need in needed}
         found = await self._store.get_many([name for either in names.values() for name in either])
-        missing = [Notice(need.key, need.time, None, wall_time()) for need in needed if names[need].isdisjoint(found)]
+        missing = [
+            AlarmNotice(need.key, need.time, None, wall_time()) for need in needed if names[need].isdisjoint(found)
+        ]
         await self._store.put_many({notice.name: notice.pack() for notice in missing})
 
     async def read(self, key: str, time: int) -> StoredNotice | None:
         """Return a notice, if it exists."""
         item = await self._store.item(name := notice_name(key, time))
-        notice = Notice.unpack(name, item.value)
+        notice = AlarmNotice.unpack(name, item.value)
         return None if notice is None else StoredNotice(notice, item.version)
 
     async def remove(self, stored: StoredNotice | None) -> None:
@@ -65,10 +67,10 @@ class NoticeStore:
             with suppress(Conflict, NoQuorum):  # a leftover notice costs only a read
                 await self._store.delete(stored.notice.name, version=stored.version)
 
-    async def until(self, time: float) -> AsyncIterator[Notice]:
+    async def until(self, time: float) -> AsyncIterator[AlarmNotice]:
         """Iterate over the notices up to the Unix time ``time``, in order. Later notices do not add to the cost."""
         async for name, value in self._store.items(NOTICES):
-            if (notice := Notice.unpack(name, value)) is not None:
+            if (notice := AlarmNotice.unpack(name, value)) is not None:
                 if notice.time > time:
                     return
                 yield notice

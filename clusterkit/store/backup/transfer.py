@@ -56,7 +56,7 @@ class BackupReport:
     warnings: tuple[str, ...] = ()
 
 
-class Accepted(NamedTuple):
+class ImportCheck(NamedTuple):
     """The result of `Target.check` for a cluster that can import the archive."""
 
     block_size: int
@@ -77,7 +77,7 @@ class Written(NamedTuple):
 class Target(Protocol):
     """A cluster into which an archive is imported."""
 
-    async def check(self, stores: Sequence[tuple[str, int]], largest: int, *, needs_locks: bool) -> Accepted:
+    async def check(self, stores: Sequence[tuple[str, int]], largest: int, *, needs_locks: bool) -> ImportCheck:
         """Raise an error unless the cluster can import the archive. Nothing is written.
 
         ``stores`` has the name and the number of copies of each store, and ``largest`` is the size of the largest value
@@ -198,7 +198,7 @@ async def _write_all(
     blocks: AsyncIterator[Block],
     target: Target,
     contents: _Contents,
-    accepted: Accepted,
+    accepted: ImportCheck,
     progress: Progress | None,
     *,
     keep_existing: bool,
@@ -220,7 +220,7 @@ async def _write_all(
     return Written(expired, replaced, kept, conflicts)
 
 
-def _warnings(names: Counter[str], accepted: Accepted, written: Written) -> Iterator[str]:
+def _warnings(names: Counter[str], accepted: ImportCheck, written: Written) -> Iterator[str]:
     if accepted.why_no_locks:
         yield (
             f"lock tokens were not imported, because this node has no locks: {accepted.why_no_locks}."

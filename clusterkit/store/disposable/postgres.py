@@ -18,7 +18,7 @@ from clusterkit.store.disposable.sweeps import KEPT_SHARE, OVERHEAD, Sweeps
 from clusterkit.store.disposable.table import KEEP, MAX_NUMBER, PAGE_KEYS, Row, Table, Value, new_version
 from clusterkit.store.protocol.operations import KeyOperation
 from clusterkit.store.sql.dialect import key_range
-from clusterkit.store.sql.lane import Lane, QueuedOperation
+from clusterkit.store.sql.lane import DatabaseLane, QueuedOperation
 
 # The statements are made of constants and a quoted name. Keys and values are always parameters.
 # ruff: noqa: S608
@@ -89,8 +89,8 @@ class PostgresTable(Table):
         self._tasks = Tasks("disposable")
         self._shrinking: asyncio.Task[None] | None = None
         server.limits[name] = size
-        self._reads = Lane(self._read_batch, server.explain, self._tasks, server.timeout)
-        self._additions = Lane(self._add_batch, server.explain, self._tasks, server.timeout)
+        self._reads = DatabaseLane(self._read_batch, server.explain, self._tasks, server.timeout)
+        self._additions = DatabaseLane(self._add_batch, server.explain, self._tasks, server.timeout)
         self._adding: Sequence[QueuedOperation] = ()  # the batch of additions that is running
         self._has_added = asyncio.Event()
 

@@ -14,7 +14,7 @@ import asyncpg
 from clusterkit.errors import Executed, NoQuorum, StoreError
 from clusterkit.store.sql.dialect import Unavailable
 from clusterkit.store.sql.lane import retry_delays
-from clusterkit.store.sql.postgres.connections import Connection, state_of
+from clusterkit.store.sql.postgres.connections import PostgresConnection, state_of
 from clusterkit.store.sql.postgres.dialect import PostgresDialect
 from clusterkit.store.sql.postgres.disposable_table import TABLE_NAME
 from clusterkit.store.sql.postgres.places import Places
@@ -85,7 +85,7 @@ class Server:
             self._running -= 1
         raise NoQuorum(self.explain(failure), executed=statement.executed)
 
-    async def _try(self, statement: _Statement, connection: Connection) -> Sequence[Sequence[Any]] | StoreError:
+    async def _try(self, statement: _Statement, connection: PostgresConnection) -> Sequence[Sequence[Any]] | StoreError:
         """Run a statement on a connection, and return its rows, or a `StoreError` if the table is missing or forbidden.
 
         That error is returned and not raised, because an exception would close the connections that durable data needs

@@ -36,7 +36,7 @@ class Received(NamedTuple):
 
 
 class Replied(NamedTuple):
-    """The request of a `Send` has ended; ``reply`` is None if it failed."""
+    """The request of a `SendRequest` has ended; ``reply`` is None if it failed."""
 
     number: int
     reply: Any
@@ -56,7 +56,7 @@ class ViewChanged(NamedTuple):
     view: View
 
 
-class Seed(NamedTuple):
+class PartitionSeed(NamedTuple):
     """The catalog's record of a partition: its configuration at some time, in the form of a status without data.
 
     With ``may_create`` the record is the committed first configuration. If a quorum of that configuration has never
@@ -70,11 +70,11 @@ class Seed(NamedTuple):
 class Campaign(NamedTuple):
     """Try to lead some partitions. The result is one `Campaigned` for each."""
 
-    seeds: Mapping[int, Seed]
+    seeds: Mapping[int, PartitionSeed]
     token: Any
 
 
-class Invite(NamedTuple):
+class InviteReplicas(NamedTuple):
     """Asks the leader of ``part`` to contact ``replicas``, which may have another branch of that partition."""
 
     part: int
@@ -98,13 +98,23 @@ class Forget(NamedTuple):
 
 
 Event: TypeAlias = (
-    Submit | Received | Replied | Saved | Tick | ViewChanged | Campaign | Invite | Discovered | Departed | Forget
+    Submit
+    | Received
+    | Replied
+    | Saved
+    | Tick
+    | ViewChanged
+    | Campaign
+    | InviteReplicas
+    | Discovered
+    | Departed
+    | Forget
 )
 
 # -- effects
 
 
-class Send(NamedTuple):
+class SendRequest(NamedTuple):
     """Send a request, and report its end with `Replied`."""
 
     number: int
@@ -183,4 +193,6 @@ class Forced(NamedTuple):
     """Whether every possible quorum includes a surviving replica, so that no acknowledged write is lost."""
 
 
-Effect: TypeAlias = Send | Respond | Decided | Campaigned | Save | Committed | CatalogChanged | Conflicted | Forced
+Effect: TypeAlias = (
+    SendRequest | Respond | Decided | Campaigned | Save | Committed | CatalogChanged | Conflicted | Forced
+)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 
 from clusterkit.store.protocol.context import Context
 from clusterkit.store.protocol.entries import Change, Term, from_fields
-from clusterkit.store.protocol.messages import Adopt, Append, Refusal
+from clusterkit.store.protocol.messages import Adopt, Append, TermRefusal
 from clusterkit.store.protocol.operations import KeyOperation, confirmation
 from clusterkit.store.protocol.placement import CATALOG
 from clusterkit.store.protocol.quorum import voters_of
@@ -27,8 +27,8 @@ def live_leader(context: Context, replica: Replica) -> str:
 
 def promise(
     context: Context, part: int, ballot: tuple[int, str], depose: Callable[[int], object], *, insist: bool
-) -> ReplicaStatus | Refusal:
-    """Promise to accept no term of ``part`` before ``ballot``, and return the replica's status, or else a `Refusal`.
+) -> ReplicaStatus | TermRefusal:
+    """Promise to accept no term of ``part`` before ``ballot``, and return the replica's status or a `TermRefusal`.
 
     The replica refuses if it has promised a later term. Unless the candidate sets ``insist``, it also refuses while it
     follows another live leader, so that a member with a bad link cannot disturb a working partition. ``depose`` ends
@@ -36,9 +36,9 @@ def promise(
     """
     replica, candidate = context.replica(part), ballot[1]
     if not insist and (leader := live_leader(context, replica)) not in ("", candidate):
-        return Refusal(replica.term.number, leader)
+        return TermRefusal(replica.term.number, leader)
     if ballot < replica.promised:
-        return Refusal(*replica.promised)
+        return TermRefusal(*replica.promised)
     if ballot > replica.promised:
         depose(part)
         replica.promised, replica.leader, replica.candidate_seen_at = ballot, "", context.now

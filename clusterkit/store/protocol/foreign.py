@@ -10,7 +10,7 @@ from typing import NamedTuple
 from clusterkit.store.protocol.quorum import has_quorum
 
 
-class Claim(NamedTuple):
+class StoreClaim(NamedTuple):
     """A member's statement of which store it has. ``name`` is the name of that member."""
 
     name: str
@@ -35,7 +35,7 @@ class Screening(NamedTuple):
     """The voters of this member's catalog that cannot be reached."""
 
 
-def screen(me: Claim, others: Sequence[Claim], reachable: Collection[str]) -> Screening:
+def screen(me: StoreClaim, others: Sequence[StoreClaim], reachable: Collection[str]) -> Screening:
     """Decide which of the ``others`` the member ``me`` must not work with, if the ring has several stores.
 
     ``reachable`` has the replica ids that the member can reach, including its own.

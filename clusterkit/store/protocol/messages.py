@@ -13,7 +13,7 @@ from clusterkit.store.protocol.replica import ReplicaStatus
 
 
 class Prepare(NamedTuple):
-    """Promise to accept no earlier term than this one. Reply: a `ReplicaStatus` or a `Refusal` for each partition."""
+    """Promise to accept no term before this one. Reply: a `ReplicaStatus` or a `TermRefusal` for each partition."""
 
     leader: str
     terms: Sequence[tuple[int, int]]
@@ -22,7 +22,7 @@ class Prepare(NamedTuple):
     """Whether to promise even if the current leader can be reached."""
 
 
-class Refusal(NamedTuple):
+class TermRefusal(NamedTuple):
     """The term that a replica has promised or follows instead."""
 
     number: int

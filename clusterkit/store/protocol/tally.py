@@ -24,7 +24,7 @@ class Branch(NamedTuple):
     """The configuration that must have a quorum."""
 
 
-class Tally:
+class VoteTally:
     """The state of an election, from the ``promises`` of replicas by their ids.
 
     ``hints`` are further statuses, such as the catalog's records. They tell of configurations, but are no votes.

@@ -17,13 +17,13 @@ from clusterkit.store.protocol.messages import (
     ReadOldest,
     ReadStatus,
     ReadValues,
-    Refusal,
     Release,
     ReplicaOffer,
     Request,
     Suffix,
     Survey,
     TakeOver,
+    TermRefusal,
 )
 from clusterkit.store.protocol.records import pack_position, pack_status, unpack_position, unpack_status
 
@@ -97,7 +97,7 @@ def pack_reply(request: Request, reply: Any) -> Any:
     """Return the reply to a request as plain values."""
     match request:
         case Prepare():
-            return [list(vote) if isinstance(vote, Refusal) else pack_status(vote) for vote in reply]
+            return [list(vote) if isinstance(vote, TermRefusal) else pack_status(vote) for vote in reply]
         case Survey():
             return [field for part, status in reply.items() for field in (part, pack_status(status))]
         case ReadStatus():
@@ -113,7 +113,9 @@ def unpack_reply(request: Request, plain: Any) -> Any:
     """Read the output of `pack_reply`."""
     match request:
         case Prepare():
-            return [Refusal(*vote) if len(vote) == len(Refusal._fields) else unpack_status(vote) for vote in plain]
+            return [
+                TermRefusal(*vote) if len(vote) == len(TermRefusal._fields) else unpack_status(vote) for vote in plain
+            ]
         case Survey():
             return {part: unpack_status(fields) for part, fields in zip(plain[::2], plain[1::2], strict=True)}
         case ReadStatus():

@@ -2,7 +2,8 @@
 
 Read `plan`, `batches` and `dialect` first. A put goes this way:
 
-1. `backend.SqlBackend` gives it to a `lane.Lane`, which collects operations while the previous batch is committed.
+1. `backend.SqlBackend` gives it to a `lane.DatabaseLane`, which collects operations while the previous batch is
+   committed.
 2. `batches.Batches` reads the rows on which the batch depends, and `plan.Plan` decides each operation, without I/O.
    With a server, it first tries without reading (`assumptions`), and leaves increments to the server (`additions`).
 3. The dialect, `sqlite` or `postgres`, takes the database's write lock and commits the whole plan if these rows are

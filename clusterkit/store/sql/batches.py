@@ -1,4 +1,4 @@
-"""Runs the batches of a `clusterkit.store.sql.lane.Lane`: reads their rows, plans them, and commits the plans."""
+"""Runs the batches of a `clusterkit.store.sql.lane.DatabaseLane`: reads their rows, and plans and commits them."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
@@ -8,7 +8,7 @@ from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome
 from clusterkit.store.protocol.tickets import RepeatedWrite, needs_ticket, query_about
 from clusterkit.store.sql import additions
 from clusterkit.store.sql.assumptions import Assumptions
-from clusterkit.store.sql.dialect import LOAD, Attempt, Dialect, ServerDialect, Unavailable
+from clusterkit.store.sql.dialect import LOAD, CommitAttempt, Dialect, ServerDialect, Unavailable
 from clusterkit.store.sql.lane import Outdated, QueuedOperation
 from clusterkit.store.sql.plan import LOWEST, NOTHING_READ, Plan, Row, RowChange, Snapshot, keys_to_read, ticket_key
 
@@ -98,7 +98,10 @@ class Batches:
         return plan.outcomes
 
     async def _attempt(
-        self, batch: Sequence[QueuedOperation], commit: Callable[[Attempt], Awaitable[T]], plan: Plan | None = None
+        self,
+        batch: Sequence[QueuedOperation],
+        commit: Callable[[CommitAttempt], Awaitable[T]],
+        plan: Plan | None = None,
     ) -> T:
         """Try to commit a batch, and mark its operations as "maybe" executed if the outcome is unknown.
 
@@ -110,7 +113,7 @@ class Batches:
             written = {change.request for change in plan.changes}
             batch = [queued for queued in batch if queued.operation.request in written]
 
-        attempt = Attempt(self._new_request())
+        attempt = CommitAttempt(self._new_request())
         for queued in batch:
             queued.attempt = attempt
         self._under_way[ended := asyncio.Event()] = batch
@@ -187,7 +190,7 @@ class Batches:
     async def _record(self, request: bytes) -> bool:
         plan = Plan((), NOTHING_READ)
         plan.changes.append(RowChange(_NO_KEY, None, request))
-        return await self._dialect.commit(plan, Attempt(self._new_request()))
+        return await self._dialect.commit(plan, CommitAttempt(self._new_request()))
 
 
 def snapshot_of(loaded: Sequence[Sequence[Any]]) -> Snapshot:

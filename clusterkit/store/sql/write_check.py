@@ -14,7 +14,7 @@ from clusterkit.errors import ClusterError, StoreError
 from clusterkit.runtime import Tasks, entropy
 from clusterkit.store.limits import MAX_VALUE
 from clusterkit.store.protocol.operations import KeyOperation, Outcome
-from clusterkit.store.sql.lane import Lane, QueuedOperation
+from clusterkit.store.sql.lane import DatabaseLane, QueuedOperation
 
 Run = Callable[[Sequence[QueuedOperation]], Awaitable[Sequence[Outcome]]]
 
@@ -38,7 +38,7 @@ class WriteCheck:
         self._new_request = new_request
         self._timeout = timeout
         self._tasks = Tasks("write check")
-        self._lane = Lane(write, explain, self._tasks, timeout)
+        self._lane = DatabaseLane(write, explain, self._tasks, timeout)
         self._test: asyncio.Task[None] | None = None
         self._is_repeating = False
         self._is_in_doubt = False  # whether a real write has failed since the last successful test

@@ -9,7 +9,7 @@ import pytest
 
 from clusterkit import NoQuorum, StoreError
 from clusterkit.contrib.limits import AsyncStorage
-from clusterkit.store.sql.postgres.connections import Connection
+from clusterkit.store.sql.postgres.connections import PostgresConnection
 from clusterkit.store.sql.postgres.tables import ddl
 from tests.support.nodes import QUICK
 from tests.support.postgres import OUR_TABLES, database_name
@@ -43,7 +43,7 @@ async def test_a_dropped_table_is_created_again(make_cache, postgres, url):
 
 
 async def test_an_increment_whose_answer_is_lost_is_not_repeated(make_cache, monkeypatch):
-    cache, fetch, losses = make_cache(), Connection.fetch, []
+    cache, fetch, losses = make_cache(), PostgresConnection.fetch, []
     cache.set("count", 0)
 
     async def lose_answer(self, sql, *arguments):
@@ -52,7 +52,7 @@ async def test_an_increment_whose_answer_is_lost_is_not_repeated(make_cache, mon
             raise ConnectionResetError(losses.pop())
         return rows
 
-    monkeypatch.setattr(Connection, "fetch", lose_answer)
+    monkeypatch.setattr(PostgresConnection, "fetch", lose_answer)
     for verb, call in (("UPDATE", cache.incr), ("INSERT", lambda key: cache.add(f"{key}2", 1))):
         losses.append(verb)
         with pytest.raises(NoQuorum) as failure:
@@ -67,7 +67,7 @@ async def test_an_increment_whose_answer_is_lost_is_not_repeated(make_cache, mon
 async def test_a_burst_shares_statements_and_a_lost_batch_is_not_repeated(group, url, monkeypatch):
     storage = AsyncStorage(f"async+clusterkit://{group}?disposable=true", database=url, config=QUICK)
     await storage.incr("first", 600)
-    fetch, sent, losses = Connection.fetch, [], []
+    fetch, sent, losses = PostgresConnection.fetch, [], []
 
     async def slow(self, sql, *arguments):
         rows = await fetch(self, sql, *arguments)
@@ -78,7 +78,7 @@ async def test_a_burst_shares_statements_and_a_lost_batch_is_not_repeated(group,
                 raise ConnectionResetError(losses.pop())
         return rows
 
-    monkeypatch.setattr(Connection, "fetch", slow)
+    monkeypatch.setattr(PostgresConnection, "fetch", slow)
     counts = await asyncio.gather(*(storage.incr(f"k{number % 3}", 600, 2) for number in range(300)))
     assert [sorted(counts[first::3]) for first in range(3)] == [list(range(2, 201, 2))] * 3
     assert await asyncio.gather(*(storage.get(f"k{number % 4}") for number in range(300))) == [200, 200, 200, 0] * 75

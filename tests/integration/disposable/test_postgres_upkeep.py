@@ -13,7 +13,7 @@ from clusterkit.store.disposable import postgres as statements
 from clusterkit.store.disposable import sweeps
 from clusterkit.store.sql.opening import open_database
 from clusterkit.store.sql.postgres import connections as postgres_connections
-from clusterkit.store.sql.postgres.connections import Connection
+from clusterkit.store.sql.postgres.connections import PostgresConnection
 from clusterkit.store.sql.url import parse_url
 from tests.integration.disposable.test_postgres import connected
 from tests.support.distant import Distant
@@ -88,7 +88,7 @@ async def test_statements_pass_while_all_places_of_durable_data_wait(group, url)
 
 @pytest.mark.parametrize("length", [1_000, 10_000])  # the server keeps the longer values in a second file
 async def test_the_table_shrinks_after_a_long_transaction_and_no_write_waits_for_that(group, url, monkeypatch, length):
-    fetch, is_shrinking, may_shrink = Connection.fetch, asyncio.Event(), asyncio.Event()
+    fetch, is_shrinking, may_shrink = PostgresConnection.fetch, asyncio.Event(), asyncio.Event()
 
     async def wait_as_for_the_lock(self, sql, *arguments):
         if sql.startswith("VACUUM") and "TRUNCATE false" not in sql:
@@ -96,7 +96,7 @@ async def test_the_table_shrinks_after_a_long_transaction_and_no_write_waits_for
             await may_shrink.wait()
         return await fetch(self, sql, *arguments)
 
-    monkeypatch.setattr(Connection, "fetch", wait_as_for_the_lock)
+    monkeypatch.setattr(PostgresConnection, "fetch", wait_as_for_the_lock)
     monkeypatch.setattr(sweeps, "_WRITE_WAIT", 3_600)
     monkeypatch.setattr(statements, "_SWEEP_TIMEOUT", 3_600)
     async with Node(group, database=url, config=QUICK) as node, connected(url) as dump, asyncio.timeout(100):

@@ -49,7 +49,7 @@ async def test_the_wait_for_a_child_grows_with_the_period_up_to_a_minute(start_n
     timeouts, wait = [], asyncio.wait
 
     def record(futures, **options):
-        if sys._getframe(1).f_code is attempt.Attempt._wait_for_child.__code__:
+        if sys._getframe(1).f_code is attempt.JobAttempt._wait_for_child.__code__:
             timeouts.append(options["timeout"])
         return wait(futures, **options)
 

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from clusterkit.jobs.running.step_results import Expected, pack_by_class, pack_value
-from clusterkit.jobs.storage.inbox import Inbox
+from clusterkit.jobs.storage.inbox import JobInbox
 from clusterkit.values.canonical import canonical
 from clusterkit.values.payload import decode, encode
 from clusterkit.values.signatures import UNTYPED
@@ -61,7 +61,7 @@ class OneValue:
 
 async def test_the_previous_release_reads_the_same_instants_and_computes_the_same_digests(tmp_path):
     forms = [encode(value, "value", codec(hint)) for moment in MOMENTS for hint, value, _ in places(moment)]
-    inbox = Inbox(OneValue(), "generation")
+    inbox = JobInbox(OneValue(), "generation")
     await inbox.append("name", pack_value({"at": REPEATED}), None, 1)
     sent = await inbox.read("address")
     given = {
@@ -109,7 +109,9 @@ def test_the_stored_zone_of_a_field_is_read():
 
 @pytest.mark.stored
 async def test_the_stored_zone_of_a_value_that_was_sent_to_a_job_is_read():
-    sent = await Inbox(OneValue([1, "name", "id", 7.0, msgpack.packb(INSTANT), False, IN_BERLIN]), "").read("address")
+    sent = await JobInbox(OneValue([1, "name", "id", 7.0, msgpack.packb(INSTANT), False, IN_BERLIN]), "").read(
+        "address"
+    )
     for hint, moment in ((datetime, REPEATED), (Any, REPEATED.astimezone(UTC))):
         assert exactly(Expected(hint).unpack(Expected(hint).converted(sent)[0])) == exactly(moment)
 

@@ -16,6 +16,7 @@ from clusterkit.wire.encryption import X25519Share
 from clusterkit.wire.handshake import (
     Admit,
     Admitted,
+    BytesReceived,
     Effect,
     Event,
     Failed,
@@ -25,13 +26,12 @@ from clusterkit.wire.handshake import (
     Judged,
     PeerClosed,
     Proven,
-    Received,
     Rejected,
     Responder,
-    Write,
+    WriteBytes,
 )
-from clusterkit.wire.outgoing import Lane, Outbox, Outgoing
-from clusterkit.wire.proof import Encryption, Party, RecordKeys, Status
+from clusterkit.wire.outgoing import Lane, OutboxLimits, Outgoing
+from clusterkit.wire.proof import Encryption, HandshakeStatus, Party, RecordKeys
 from clusterkit.wire.session import Session
 
 LIMIT = 1 << 20
@@ -54,11 +54,11 @@ class End:
         self.me = me
         self.delivered: list[Any] = []
         self.error: Exception | None = None
-        self.status: Status | None = None
+        self.status: HandshakeStatus | None = None
         """The verdict that this end gave, or was given."""
         self.peer: Party | None = None
         self.keys: RecordKeys | None = None
-        self.session = Session(1, Outbox())
+        self.session = Session(1, OutboxLimits())
         self._machine = machine
         self._channel: Channel | None = None
 
@@ -104,7 +104,7 @@ class End:
         out = b""
         while data and self.error is None and self._channel is None and self._machine.wants:
             piece, data = data[: self._machine.wants], data[self._machine.wants :]
-            out += self._step(Received(piece))
+            out += self._step(BytesReceived(piece))
         return out + self._read(data) if self._channel is not None else out
 
     def closed(self) -> None:
@@ -125,7 +125,7 @@ class End:
         out = b""
         for effect in effects:
             match effect:
-                case Write(data=data):
+                case WriteBytes(data=data):
                     out += data
                 case Admit():
                     out += self._step(Admitted())

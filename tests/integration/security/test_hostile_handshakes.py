@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from clusterkit.errors import ClusterError
-from clusterkit.wire.proof import Party, Role, Status, prepare_cookies
+from clusterkit.wire.proof import HandshakeStatus, Party, Role, prepare_cookies
 from tests.integration.security.hostile import besieged, swarm
 from tests.integration.security.hostile_tap import Tap
 from tests.integration.security.hostile_visits import NOTE, Mirror
@@ -128,7 +128,7 @@ def own_port(rng: Random) -> None:
     a, listening = End.dialling(A, COOKIE, rng), End.listening(A, COOKIE, rng)
     meet(a, listening)
     refused(a, listening)
-    assert a.status is Status.SELF
+    assert a.status is HandshakeStatus.SELF
 
 
 def own_dial(rng: Random) -> None:
@@ -182,7 +182,7 @@ def another_ring(rng: Random) -> None:
     a, b = End.dialling(A, COOKIE, rng), End.listening(Party("node-b", 20, "test"), COOKIE, rng)
     meet(a, b)
     refused(a, b)
-    assert a.status is Status.RING
+    assert a.status is HandshakeStatus.RING
 
 
 def another_cookie(rng: Random) -> None:

@@ -10,7 +10,7 @@ import pytest
 from clusterkit import ClusterError, KeyPut, Node, Resynced, Synced, UsageError
 from clusterkit.store.protocol.operations import KeyOperation
 from clusterkit.store.sql import dialect, feed, plan
-from clusterkit.store.sql.dialect import Attempt
+from clusterkit.store.sql.dialect import CommitAttempt
 from tests.support import forked
 from tests.support.carts import Cart
 from tests.support.nodes import QUICK, eventually
@@ -125,7 +125,7 @@ async def test_a_plan_is_not_committed_when_what_it_read_has_changed(database):
         made = plan.Plan([operation], await opened._batches.load(plan.keys_to_read([operation]), []))
         assert made.changes
         await meanwhile()
-        return await opened._dialect.commit(made, Attempt(opened.new_request()))
+        return await opened._dialect.commit(made, CommitAttempt(opened.new_request()))
 
     assert not await commits("put", lambda: store.put("key", 2), version="")
     assert not await commits("put", lambda: store.put("key", 2), version=(await store.item("key")).version)
@@ -137,7 +137,7 @@ async def test_a_plan_is_not_committed_when_what_it_read_has_changed(database):
     await store.put("key", 5)
     made = plan.Plan([KeyOperation("put", 0, "s\0key", b"\x01", request=b"late")], plan.NOTHING_READ)
     made.guards[b"s\0key"], made.valid_until = plan.ANY_VERSION, 1.0
-    assert not await opened._dialect.commit(made, Attempt(opened.new_request()))
+    assert not await opened._dialect.commit(made, CommitAttempt(opened.new_request()))
 
 
 async def test_closing_ends_watches_and_cancelled_writes_harm_nobody(database):

@@ -9,7 +9,7 @@ from itertools import count
 import pytest
 
 from clusterkit import KeyDeleted, KeyPut, LockLost, Node, NoQuorum, Resynced, UnknownJob, job
-from clusterkit.jobs.model.backlog import Backlog
+from clusterkit.jobs.model.backlog import JobBacklog
 from clusterkit.jobs.storage.index import DatabaseIndex
 from clusterkit.jobs.working.lease import ClusterLimit
 from clusterkit.jobs.working.rates import RateLimit
@@ -220,7 +220,7 @@ async def test_a_failover_frees_no_slot_that_was_passed_on(pair, monkeypatch):
         work.count(monkeypatch, DatabaseIndex, "active", lambda: ["look"])
         await pair.fail_over()
         await eventually(lambda: work["look"], TIMEOUT)
-        monkeypatch.setattr(Backlog, "_is_limited", lambda *_: False)
+        monkeypatch.setattr(JobBacklog, "_is_limited", lambda *_: False)
         work.count(monkeypatch, ClusterLimit, "acquire", lambda _: ["try"])
         await eventually(lambda: work["try"] > 20 or max(peaks) > 3, TIMEOUT)
         may_end.set()

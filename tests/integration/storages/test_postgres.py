@@ -11,7 +11,7 @@ import pytest
 import trustme
 
 from clusterkit import Conflict, Node, NoQuorum, StoreError, Synced
-from clusterkit.store.sql.postgres.connections import Connection
+from clusterkit.store.sql.postgres.connections import PostgresConnection
 from tests.integration.storages.test_sqlite import check_sample
 from tests.support.nodes import QUICK, eventually
 from tests.support.postgres import OUR_TABLES, PASSWORD, database_name
@@ -250,6 +250,6 @@ async def test_a_close_that_is_cut_short_after_a_cancelled_statement_leaves_no_s
     transport = raw._transport
     with pytest.raises(TimeoutError):
         await raw.execute("SELECT pg_sleep(2)", timeout=0.05)
-    await Connection(raw, is_direct=True).close(0)
+    await PostgresConnection(raw, is_direct=True).close(0)
     raw.terminate()
     assert transport.is_closing()

@@ -7,7 +7,7 @@ from uuid import uuid4
 import pytest
 
 from clusterkit import hooks, job, sync
-from clusterkit.jobs.model.backlog import Backlog
+from clusterkit.jobs.model.backlog import JobBacklog
 from tests.integration.support.web_servers import isolate_group
 
 tenant = ContextVar("tenant", default="nobody")
@@ -87,7 +87,7 @@ def test_with_a_key_function_all_calls_are_checked_before_the_first_is_stored(jo
 
 def test_no_passed_slot_overtakes_an_urgent_job_that_a_thread_has_written_itself(tmp_path, monkeypatch):
     isolate_group(tmp_path, monkeypatch)
-    put, pass_slot, passed = Backlog.put, Backlog.pass_slot, []
+    put, pass_slot, passed = JobBacklog.put, JobBacklog.pass_slot, []
 
     def ignore_urgent(backlog, offer, *arguments):  # the dispatcher lags behind the store
         if offer.record.priority < 0:
@@ -98,8 +98,8 @@ def test_no_passed_slot_overtakes_an_urgent_job_that_a_thread_has_written_itself
         return passed[-1]
 
     monkeypatch.setattr("clusterkit.jobs.storage.table.QUICK", 60.0)  # the machine may be busy
-    monkeypatch.setattr(Backlog, "put", ignore_urgent)
-    monkeypatch.setattr(Backlog, "pass_slot", note_passed)
+    monkeypatch.setattr(JobBacklog, "put", ignore_urgent)
+    monkeypatch.setattr(JobBacklog, "pass_slot", note_passed)
 
     @job(cluster_concurrency=2)
     def work() -> None:

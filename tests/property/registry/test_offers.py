@@ -8,13 +8,13 @@ from clusterkit.core.identity import NodeId
 from clusterkit.gossip.members import Lagged, Member, State
 from clusterkit.registry.offers import (
     META_KEY,
-    Backlog,
     Catalogue,
     Offer,
     ServiceChanged,
     ServiceEvent,
     ServiceOffline,
     ServiceOnline,
+    UnreadEvents,
     check_text,
     offers_of,
     pack,
@@ -133,7 +133,7 @@ def test_a_slow_reader_gets_alternating_events_and_converges(
     for each in before:
         look(catalogue, each)
     present = len(catalogue.offers())
-    backlog = Backlog(catalogue.offers(), most)
+    backlog = UnreadEvents(catalogue.offers(), most)
     happened, heard = present, 0
 
     def read() -> bool:
@@ -165,7 +165,7 @@ def test_a_slow_reader_gets_alternating_events_and_converges(
 @given(reads)
 def test_a_reader_who_keeps_up_misses_nothing(steps: list[tuple[Member | str, int]]) -> None:
     catalogue = Catalogue()
-    backlog = Backlog([], 1_000)
+    backlog = UnreadEvents([], 1_000)
     told: list[ServiceEvent] = []
     heard: list[ServiceEvent | Lagged | None] = []
     for seen, reading in steps:

@@ -10,7 +10,7 @@ import msgpack
 
 from clusterkit.store.protocol.events import Decided, Forced, Submit
 from clusterkit.store.protocol.follower import confirm_read
-from clusterkit.store.protocol.messages import Refusal
+from clusterkit.store.protocol.messages import TermRefusal
 from clusterkit.store.protocol.operations import OK, KeyOperation
 from clusterkit.store.protocol.wire import unpack_reply
 from tests.unit.store.protocol.cluster import PART, Cluster, Pending, is_on_disk
@@ -196,7 +196,7 @@ class Model(Cluster):
     def check_promise(self, me, reply):
         request = reply.unpack()
         for (_, number), vote in zip(request.terms, unpack_reply(request, msgpack.unpackb(reply.reply)), strict=True):
-            if not isinstance(vote, Refusal):
+            if not isinstance(vote, TermRefusal):
                 require(self.saved(me)[0] >= (number, request.leader), "6: a promise is given before it is on disk")
 
     def check_disk(self, me, promised, status):

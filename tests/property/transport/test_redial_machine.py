@@ -16,7 +16,7 @@ from clusterkit.transport.redial import (
     Lost,
     Opened,
     Parted,
-    Reach,
+    RedialMachine,
     RedialTick,
     Unwanted,
     Wanted,
@@ -25,7 +25,7 @@ from clusterkit.transport.redial import (
 PATIENCE, MOST = 3.0, 5.0
 
 
-def events(machine: Reach, dialling: bool) -> list[Event]:
+def events(machine: RedialMachine, dialling: bool) -> list[Event]:
     """What may happen to a machine in its state."""
     possible: list[Event] = (
         [Wanted(), Unwanted(), RedialTick()] if not machine.open else [Wanted(), Lost("l"), Parted("p")]
@@ -38,7 +38,7 @@ def events(machine: Reach, dialling: bool) -> list[Event]:
 @pytest.mark.slow
 @given(st.data(), st.randoms(use_true_random=False))
 def test_redial_guarantees_hold_for_any_sequence_of_events(data: st.DataObject, rng: Random) -> None:
-    machine, now, dialling, down = Reach(Backoff(0.1, MOST, rng), PATIENCE), 0.0, False, False
+    machine, now, dialling, down = RedialMachine(Backoff(0.1, MOST, rng), PATIENCE), 0.0, False, False
     linkless_since: float | None = None
     for _ in range(data.draw(st.integers(0, 40))):
         now += data.draw(st.sampled_from([0.0, 0.05, 0.5, 1.0, 3.0, 7.0]))

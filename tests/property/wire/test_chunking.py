@@ -13,17 +13,17 @@ from clusterkit.wire.channel import Channel, Health, Resumed
 from clusterkit.wire.handshake import (
     Admit,
     Admitted,
+    BytesReceived,
     Effect,
     Failed,
     Initiator,
     Judge,
     Judged,
     PeerClosed,
-    Received,
     Responder,
-    Write,
+    WriteBytes,
 )
-from clusterkit.wire.outgoing import Lane, Outbox, Outgoing
+from clusterkit.wire.outgoing import Lane, OutboxLimits, Outgoing
 from clusterkit.wire.proof import Party, RecordKeys, prepare_cookies
 from clusterkit.wire.record import Kind, Part, part
 from clusterkit.wire.session import Resume, Session
@@ -87,7 +87,7 @@ def converse(machine: Initiator | Responder, stream: bytes, sizes: Iterable[int]
         rest = chunk
         while rest and machine.wants:
             piece, rest = rest[: machine.wants], rest[machine.wants :]
-            for effect in machine.step(Received(piece), 0.0):
+            for effect in machine.step(BytesReceived(piece), 0.0):
                 effects += answered(machine, effect)
     effects += machine.step(PeerClosed(), 0.0)
     return effects
@@ -117,15 +117,15 @@ def responder() -> Responder:
 
 
 def written(effects: Iterable[Effect]) -> bytes:
-    return b"".join(effect.data for effect in effects if isinstance(effect, Write))
+    return b"".join(effect.data for effect in effects if isinstance(effect, WriteBytes))
 
 
 def transcript() -> tuple[bytes, bytes]:
     """Return all bytes that an initiator and a responder exchange."""
     one, other = initiator(), responder()
     hello = written(one.start())
-    chal = written(other.step(Received(hello), 0.0))
-    auth_i = written(one.step(Received(chal), 0.0))
+    chal = written(other.step(BytesReceived(hello), 0.0))
+    auth_i = written(one.step(BytesReceived(chal), 0.0))
     answer = written(converse(responder(), hello + auth_i, []))
     return hello + auth_i, answer
 
@@ -151,7 +151,7 @@ def test_the_initiator_handshake_is_independent_of_chunking(
 
 def run_channel(mode, chunks: Iterable[bytes]) -> tuple[list[object], str, int, int]:
     """What a responder's channel makes of a stream."""
-    session = Session(7, Outbox())
+    session = Session(7, OutboxLimits())
     assert session.put(Outgoing(b"\xc0", Lane.REQUEST))
     keys = replace(KEYS, is_encrypted=mode.is_encrypted)
     channel = Channel(keys, initiator=False, limit=MOST, health=Health(), expects_reply=lambda: False)

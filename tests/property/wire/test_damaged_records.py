@@ -8,7 +8,7 @@ import pytest
 
 from clusterkit.errors import InvalidChecksum, ProtocolError
 from clusterkit.wire.channel import Channel, Deliver, Health, Resumed
-from clusterkit.wire.outgoing import Lane, Outbox, Outgoing
+from clusterkit.wire.outgoing import Lane, OutboxLimits, Outgoing
 from clusterkit.wire.proof import RecordKeys
 from clusterkit.wire.record import SHORT, Kind, part
 from clusterkit.wire.session import Resume, Session
@@ -54,7 +54,7 @@ class Receiver:
 
     def __init__(self, mode, limit=LIMIT):
         self.channel = Channel(keys(mode), initiator=False, limit=limit, health=Health(), expects_reply=lambda: False)
-        self.session, self.messages = Session(7, Outbox()), []
+        self.session, self.messages = Session(7, OutboxLimits()), []
         self.read(record(mode, 0, RESUME))
         self.session.put(Outgoing(msgpack.packb("asked"), Lane.REQUEST))
         while self.channel.next_record(0.0):

@@ -17,17 +17,17 @@ from clusterkit.wire.channel import Channel, Deliver, Health, Resumed
 from clusterkit.wire.handshake import (
     Admit,
     Admitted,
+    BytesReceived,
     Challenged,
     Effect,
     Failed,
     Initiator,
     Judge,
-    Received,
     Responder,
-    Write,
+    WriteBytes,
 )
 from clusterkit.wire.messages import Code, check, pack_call, pack_error, pack_reply
-from clusterkit.wire.outgoing import Outbox
+from clusterkit.wire.outgoing import OutboxLimits
 from clusterkit.wire.proof import Party, RecordKeys, opening, prepare_cookies
 from clusterkit.wire.record import Kind, RecordReader, RecordWriter, part
 from clusterkit.wire.session import Resume, Session
@@ -64,11 +64,11 @@ def pour(machine: Initiator | Responder, data: bytes) -> list[Effect]:
     effects: list[Effect] = []
     while data and machine.wants:
         piece, data = data[: machine.wants], data[machine.wants :]
-        effects += machine.step(Received(piece), 0.0)
+        effects += machine.step(BytesReceived(piece), 0.0)
         if effects[-1:] == [Admit()]:
             effects += machine.step(Admitted(), 0.0)
     for effect in effects:
-        assert isinstance(effect, Write | Challenged | Admit | Judge | Failed), effect
+        assert isinstance(effect, WriteBytes | Challenged | Admit | Judge | Failed), effect
         if isinstance(effect, Failed):
             raise effect.error
     return effects
@@ -84,9 +84,9 @@ def respond(data: bytes) -> object:
 
 def auth_i() -> bytes:
     effects = Initiator(A, COOKIE_KEY, b"\x11" * 32, expected=None, known_incarnation=lambda name: 0, now=0.0).step(
-        Received(opening(2, b"\x22" * 32)), 0.0
+        BytesReceived(opening(2, b"\x22" * 32)), 0.0
     )
-    return b"".join(effect.data for effect in effects if isinstance(effect, Write))
+    return b"".join(effect.data for effect in effects if isinstance(effect, WriteBytes))
 
 
 def read(data: bytes) -> object:
@@ -101,7 +101,7 @@ def read_signed(data: bytes) -> object:
 
 def channel(data: bytes) -> object:
     """The same, seen by a channel."""
-    writer, session = RecordWriter(KEYS.by_initiator), Session(7, Outbox())
+    writer, session = RecordWriter(KEYS.by_initiator), Session(7, OutboxLimits())
     receiver = Channel(KEYS, initiator=False, limit=LIMIT, health=Health(), expects_reply=lambda: False)
     for effect in receiver.receive(writer.seal([RESUME]) + writer.seal([data]), 0.0):
         if isinstance(effect, Resumed):
@@ -208,7 +208,7 @@ def test_a_mutated_proof_is_never_accepted(name: str) -> None:
         except ProtocolError, JoinError:
             continue
         assert isinstance(effects, list)
-        assert all(isinstance(effect, Write | Challenged) for effect in effects)
+        assert all(isinstance(effect, WriteBytes | Challenged) for effect in effects)
 
 
 def flips(record: bytes) -> Iterable[bytes]:

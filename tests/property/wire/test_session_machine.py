@@ -7,12 +7,12 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, precondition, rule
 
-from clusterkit.wire.outgoing import Fate, Lane, Outbox, Outgoing
+from clusterkit.wire.outgoing import Fate, Lane, OutboxLimits, Outgoing
 from clusterkit.wire.session import Resume, Session
 
 MOST = 1 << 16
 LIVE = (Fate.QUEUED, Fate.WRITTEN, Fate.ABANDONED)
-BOUNDS = Outbox(messages=12, size=120, control=50)
+BOUNDS = OutboxLimits(messages=12, size=120, control=50)
 
 
 class End:

@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 from clusterkit import ClusterError, Conflict, KeyDeleted, KeyPut, Node, NoQuorum, Resynced, UnknownJob, connect
 from clusterkit.portal import Portal, PortalClient
-from clusterkit.store.sql.dialect import Attempt
+from clusterkit.store.sql.dialect import CommitAttempt
 from clusterkit.testing import Conditions, History, SimCluster, linearizable, simulate
 from clusterkit.testing.linearizability import IMPOSSIBLE, Register
 from clusterkit.testing.sim_cluster import COOKIE
@@ -132,7 +132,7 @@ class SlowCommits:
 
     async def release(self):
         for plan, answer in self.held:
-            answer.set_result(await type(self.dialect).commit(self.dialect, plan, Attempt(b"")))
+            answer.set_result(await type(self.dialect).commit(self.dialect, plan, CommitAttempt(b"")))
         del self.dialect.commit
 
 

@@ -31,7 +31,7 @@ from clusterkit import (
     connect,
     hooks,
 )
-from clusterkit.client.connection import Connection
+from clusterkit.client.connection import ClientConnection
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster, simulate
 from clusterkit.testing.sim_cluster import COOKIE
@@ -164,7 +164,7 @@ class Episode:
     # -- the fault
 
     async def request(self, request, connection, operation, *arguments):
-        """Take the place of `Connection.request`."""
+        """Take the place of `ClientConnection.request`."""
         if connection.member.name == "a" and operation.endswith(("cast", "info", "call", "publish")):
             self.sends_to_a.set()
         if operation.startswith("handover") and "stay" not in operation and next(self.steps) == self.heals_at:
@@ -265,10 +265,10 @@ class Episode:
             if self.chance.random() < 0.5:
                 work.append(self.write(client))
 
-        def request(connection, operation, *arguments, request=Connection.request):
+        def request(connection, operation, *arguments, request=ClientConnection.request):
             return self.request(request, connection, operation, *arguments)
 
-        with patch.object(Connection, "request", request):
+        with patch.object(ClientConnection, "request", request):
             await asyncio.gather(*work)
         await asyncio.gather(*self.copies, asyncio.sleep(20))
         self.check()

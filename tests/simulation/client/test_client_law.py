@@ -106,7 +106,7 @@ def refusing(operations, request=Connector.request):
 
 
 DIRECT, SECOND, BALANCER = message_law.ENTRANCES
-CONNECTION, CONNECTOR = "client.connection.Connection", "client.connector.Connector"
+CONNECTION, CONNECTOR = "client.connection.ClientConnection", "client.connector.Connector"
 MESSAGE_FAULTS = {  # the rule that it breaks, an entrance and a first seed to try, what is replaced, and by what
     # This shows only if the member wakes before its client closes the connection, which cancels the requests too.
     "requests never expire": ("order of actors", DIRECT, 59, f"{CONNECTION}._end_of", lambda *_: None),

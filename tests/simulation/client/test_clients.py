@@ -353,7 +353,7 @@ async def test_connecting_names_the_cause_of_a_failure():
 
 
 async def test_a_client_refuses_a_member_whose_greeting_is_too_short(monkeypatch):
-    monkeypatch.setattr("clusterkit.client.operations.Hello", lambda *fields: fields[:6])  # without `takes_waits`
+    monkeypatch.setattr("clusterkit.client.operations.HelloReply", lambda *fields: fields[:6])  # without `takes_waits`
     async with actor_ring(Cart) as sim:
         with pytest.raises(VersionMismatch, match="upgrade all members"):
             await client_of(sim, "a", "b")

@@ -21,7 +21,7 @@ from clusterkit import (
     deadline,
     hooks,
 )
-from clusterkit.client.connection import Connection, Reply
+from clusterkit.client.connection import ClientConnection, Reply
 from clusterkit.errors import MailboxFull
 from clusterkit.runtime import now
 from clusterkit.store.ring import RingBackend
@@ -86,14 +86,14 @@ def a_seems_cut_off(monkeypatch):
 @pytest.fixture
 def before_step(monkeypatch):
     """Return a dict of async functions, each of which runs before every request with that name."""
-    steps, request = {}, Connection.request
+    steps, request = {}, ClientConnection.request
 
     async def delayed(connection, operation, *arguments):
         if operation in steps:
             await steps[operation]()
         return await request(connection, operation, *arguments)
 
-    monkeypatch.setattr(Connection, "request", delayed)
+    monkeypatch.setattr(ClientConnection, "request", delayed)
     return steps
 
 
@@ -544,14 +544,14 @@ async def test_a_large_queue_of_publish_nowait_continues_on_the_next_member():
 
 @pytest.mark.usefixtures("a_seems_cut_off")
 async def test_a_recalled_cast_waits_for_room_on_the_new_member(monkeypatch):
-    request, refusals = Connection.request, [Reply(None, MailboxFull("no room"))] * 2
+    request, refusals = ClientConnection.request, [Reply(None, MailboxFull("no room"))] * 2
 
     async def refuse_at_first(connection, operation, *arguments):
         if operation == "key.cast" and connection.member.name != "a" and refusals:
             return refusals.pop()
         return await request(connection, operation, *arguments)
 
-    monkeypatch.setattr(Connection, "request", refuse_at_first)
+    monkeypatch.setattr(ClientConnection, "request", refuse_at_first)
     async with cluster() as (sim, client):
         actor = await actor_on(sim, client, "a")
         for number in range(80):

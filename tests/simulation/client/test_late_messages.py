@@ -8,7 +8,7 @@ import pytest
 
 from clusterkit import Config, ConfigError, Lagged, MailboxFull, NodeDown, TopicMessage, UsageError, connect
 from clusterkit.admin.status.warning_rows import SlowSubscribers
-from clusterkit.client.connection import Connection
+from clusterkit.client.connection import ClientConnection
 from clusterkit.client.connector import Connector
 from clusterkit.client.operations import OPERATIONS, Operations
 from clusterkit.runtime import wall_time
@@ -176,14 +176,14 @@ async def test_a_publish_that_has_waited_too_does_not_outrank_a_later_message(se
 
 
 async def test_a_publish_that_was_accepted_slowly_does_not_outrank_a_later_message(monkeypatch):
-    async def request(connection, operation, *arguments, request=Connection.request):
+    async def request(connection, operation, *arguments, request=ClientConnection.request):
         if operation == "topic.publish":
             await asyncio.sleep(2)
         if operation == "topic.publish_nowait" and not publishing.done():
             raise MailboxFull("the member is busy")
         return await request(connection, operation, *arguments)
 
-    monkeypatch.setattr(Connection, "request", request)
+    monkeypatch.setattr(ClientConnection, "request", request)
     async with cluster() as (_, x, _):
         door = x.topic("door", history=1)
         publishing = asyncio.create_task(door.publish("shut"))

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from clusterkit import ClusterError, current_job, job
 from clusterkit.jobs.capability import LazyJobs
-from clusterkit.jobs.model.backlog import Backlog
+from clusterkit.jobs.model.backlog import JobBacklog
 from clusterkit.jobs.model.constants import STORE
 from clusterkit.jobs.model.records import LIMIT, RATE, WORKER, load_holders, worker_of
 from clusterkit.jobs.working.rates import Rates
@@ -61,7 +61,7 @@ class Run:
 
         monkeypatch.setattr("clusterkit.store.client.places.PARTITIONS", 5)  # moving 256 would take most of the time
         if chance.random() < 0.5:  # a dispatcher only gives advice, and would hide the mistakes of workers
-            monkeypatch.setattr(Backlog, "_is_limited", lambda *_: False)
+            monkeypatch.setattr(JobBacklog, "_is_limited", lambda *_: False)
         next_block = Rates.next_block
         monkeypatch.setattr(Rates, "next_block", lambda *args: self._is_sending.set() or next_block(*args))
 

@@ -10,7 +10,7 @@ from clusterkit.jobs.model import transitions, uniqueness
 from clusterkit.jobs.model.uniqueness import POINTERS, Holder
 from clusterkit.jobs.storage.expiry import Expiry
 from clusterkit.jobs.storage.table import JobTable
-from clusterkit.jobs.working.attempt import Attempt
+from clusterkit.jobs.working.attempt import JobAttempt
 from clusterkit.store.store import Store
 from clusterkit.testing import simulate
 from tests.simulation.jobs.job_producers import contest
@@ -114,7 +114,7 @@ def workers_rely_on_the_dispatcher(monkeypatch):
     async def is_late(attempt):
         attempt._record = attempt._record._replace(expires=0.0)
 
-    monkeypatch.setattr(Attempt, "_drop_if_overdue", is_late)
+    monkeypatch.setattr(JobAttempt, "_drop_if_overdue", is_late)
     return "started late"
 
 

@@ -117,7 +117,7 @@ def the_job_can_catch_its_divergence(monkeypatch):
 
 
 def a_lost_change_is_not_noticed(monkeypatch):
-    monkeypatch.setattr(run.Call, "note_changes", lambda self: None)
+    monkeypatch.setattr(run.StepCall, "note_changes", lambda self: None)
     return "('lost change', 'charge 100') happened"
 
 

@@ -9,7 +9,7 @@ import logging
 import pytest
 
 from clusterkit.jobs.model import transitions
-from clusterkit.jobs.model.backlog import Backlog
+from clusterkit.jobs.model.backlog import JobBacklog
 from clusterkit.jobs.storage.family import Families
 from clusterkit.jobs.working.lease import ClusterLimit
 from clusterkit.jobs.working.step_store import StepStore
@@ -97,8 +97,8 @@ def limits_always_have_room(monkeypatch):
         return True
 
     monkeypatch.setattr(ClusterLimit, "acquire", grant)
-    monkeypatch.setattr(Backlog, "_is_limited", lambda *_: False)
-    monkeypatch.setattr(Backlog, "_is_held", lambda *_: False)
+    monkeypatch.setattr(JobBacklog, "_is_limited", lambda *_: False)
+    monkeypatch.setattr(JobBacklog, "_is_held", lambda *_: False)
     return "was exceeded"
 
 

@@ -9,7 +9,7 @@ from decimal import Decimal
 import pytest
 
 from clusterkit import ConfigError, JobEnded, JobFailed, MessageTooLarge, NoQuorum, UnknownJob, current_job, job
-from clusterkit.jobs.storage.inbox import Inbox
+from clusterkit.jobs.storage.inbox import JobInbox
 from clusterkit.jobs.storage.table import JobTable
 from clusterkit.store.store import Store
 from tests.simulation.jobs.test_job_steps import Receipt, double, leftovers, nap, outcome, states, working
@@ -243,6 +243,6 @@ async def test_a_map_is_written_once_in_small_batches_through_outages_and_attemp
 
 async def test_a_repeated_id_is_found_although_its_sender_starts_at_a_later_number():
     async with working(collect) as (_, sim):
-        inbox = Inbox(sim["a"].store("clusterkit.jobs"), "generation")
+        inbox = JobInbox(sim["a"].store("clusterkit.jobs"), "generation")
         added = [await inbox.append("number", b"\x01", "once", await inbox.first_free("number")) for _ in range(2)]
         assert (added, await inbox.first_free("number")) == ([True, False], 2)

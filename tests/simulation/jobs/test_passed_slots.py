@@ -7,7 +7,7 @@ import pytest
 
 from clusterkit import current_job, job
 from clusterkit.jobs.dispatch.dispatcher import Dispatchers
-from clusterkit.jobs.model.backlog import Backlog
+from clusterkit.jobs.model.backlog import JobBacklog
 from clusterkit.jobs.working.lease import ClusterLimit
 from clusterkit.jobs.working.worker import Worker
 from clusterkit.runtime import now
@@ -84,7 +84,7 @@ async def test_no_more_jobs_than_the_limit_are_counted_as_running(worker):
 
 @pytest.mark.parametrize("limit", [1, 3])
 async def test_the_workers_keep_the_limit_although_the_dispatcher_does_not(limit, monkeypatch):
-    monkeypatch.setattr(Backlog, "_is_limited", lambda *_: False)
+    monkeypatch.setattr(JobBacklog, "_is_limited", lambda *_: False)
     load = Load(cluster_concurrency=limit)
     async with SimCluster(3) as sim:
         await load.begin(sim, 40, "ab")
@@ -123,9 +123,9 @@ async def test_a_slot_is_freed_for_a_job_that_only_another_worker_takes():
 
 
 async def test_an_urgent_job_that_a_job_enqueues_gets_its_slot(monkeypatch):
-    put = Backlog.put  # the dispatcher lags behind the store
+    put = JobBacklog.put  # the dispatcher lags behind the store
     monkeypatch.setattr(
-        Backlog, "put", lambda *arguments: asyncio.get_running_loop().call_later(0.005, put, *arguments)
+        JobBacklog, "put", lambda *arguments: asyncio.get_running_loop().call_later(0.005, put, *arguments)
     )
     load = Load(cluster_concurrency=2)
     async with SimCluster(3, conditions=Conditions(0.01, 0.0)) as sim:

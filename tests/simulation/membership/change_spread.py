@@ -13,10 +13,10 @@ from itertools import count
 from random import Random
 
 from clusterkit.core.identity import NodeId
-from clusterkit.gossip.protocol.events import Event, MessageReceived, Send, SetWeight, Started, Tick
+from clusterkit.gossip.protocol.events import Event, MessageReceived, RingEntered, Send, SetWeight, Tick
 from clusterkit.gossip.protocol.membership import Membership
 from clusterkit.gossip.protocol.messages import FullState, News, RingMessage, Update, pack
-from clusterkit.gossip.protocol.sync import Peer
+from clusterkit.gossip.protocol.sync import PeerState
 from clusterkit.gossip.replication.entry import Writer
 from clusterkit.gossip.replication.state import RingState
 
@@ -65,7 +65,7 @@ class Spread:
         machine = Membership(
             NodeId(name, "10.0.0.1", 1024 + incarnation, incarnation), self.chance, lambda: _WALL + self.now
         )
-        machine.step(Started(), 0.0)
+        machine.step(RingEntered(), 0.0)
         return machine
 
     def _introduce(self) -> None:
@@ -75,7 +75,7 @@ class Spread:
             everything.merge(machine.ring.full(), _WALL)
         full = everything.full()
         for name, machine in self.machines.items():
-            machine._peers.update((other, Peer()) for other in self.machines if other != name)
+            machine._peers.update((other, PeerState()) for other in self.machines if other != name)
             machine.step(MessageReceived("nobody", 1, FullState(full)), 0.0)
             self._arm(name)
 

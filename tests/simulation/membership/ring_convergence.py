@@ -9,7 +9,7 @@ from functools import partial
 from random import Random
 
 from clusterkit.gossip.replication.entry import Rank
-from clusterkit.gossip.replication.frames import Safeguards, Verdict
+from clusterkit.gossip.replication.frames import MembershipVerdict, Safeguards
 from tests.simulation.membership.ring_model import World
 from tests.simulation.membership.ring_process import Process
 from tests.simulation.membership.ring_record import Wrong, insist
@@ -42,7 +42,7 @@ def state_of(process: Process) -> tuple[object, ...]:
 
 def one_round(world: World, turn: int) -> None:
     for process in running(world):
-        if process.out or process.state.verdict() in (Verdict.REMOVED, Verdict.SUPERSEDED):
+        if process.out or process.state.verdict() in (MembershipVerdict.REMOVED, MembershipVerdict.SUPERSEDED):
             process.out = True
             world.come_back(process) if turn < 3 else world.crash(process)
         else:
@@ -65,7 +65,7 @@ def remove_the_dead(world: World) -> None:
     there = {each.name for each in running(world)}
     for process in running(world)[:1]:
         for name in process.state.names:
-            if name not in there and process.state.verdict() is Verdict.IN:
+            if name not in there and process.state.verdict() is MembershipVerdict.IN:
                 world.write(process, name, partial(process.state.remove, name))
 
 
@@ -73,7 +73,7 @@ def check_rest(world: World) -> None:
     there = running(world)
     for process in there:
         state, entry = process.state, process.state.entry(process.name)
-        insist(state.verdict() is Verdict.IN, f"rest: {process.name} is {state.verdict()}")
+        insist(state.verdict() is MembershipVerdict.IN, f"rest: {process.name} is {state.verdict()}")
         insist(
             entry is not None and (entry.incarnation, entry.port) == (process.writer.incarnation, process.port),
             f"rest: {process.name} is in the ring with another incarnation or address",

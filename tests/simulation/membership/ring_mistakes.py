@@ -12,11 +12,11 @@ import pytest
 
 from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.gossip.replication import map as ring_map
-from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer
-from clusterkit.gossip.replication.frames import Change, Clock, Delta, Full, Safeguards
+from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer
+from clusterkit.gossip.replication.frames import Clock, Delta, EntryChange, Full, Safeguards
 from clusterkit.gossip.replication.history import ReplicaHistory
 from clusterkit.gossip.replication.map import RingMap
-from clusterkit.gossip.replication.replica import Replica
+from clusterkit.gossip.replication.replica import RingReplica
 from clusterkit.gossip.replication.state import RingState
 from tests.simulation.membership.ring_model import World
 from tests.simulation.membership.ring_process import Process
@@ -82,7 +82,7 @@ def winner_chosen_at_merge(patch: pytest.MonkeyPatch) -> Safeguards:
     """R2: of concurrent entries only the newest is kept."""
     settle = RingMap.set_siblings
 
-    def judge(self: RingMap, name: str, siblings: Mapping[Dot, Entry]) -> None:
+    def judge(self: RingMap, name: str, siblings: Mapping[Dot, MemberEntry]) -> None:
         newest = max(siblings, key=lambda dot: (siblings[dot].incarnation, siblings[dot].announced), default=None)
         settle(self, name, {} if newest is None else {newest: siblings[newest]})
 
@@ -109,16 +109,16 @@ def weights_win_with_their_address(patch: pytest.MonkeyPatch) -> Safeguards:
 
 def fence_dropped_by_gc(patch: pytest.MonkeyPatch) -> Safeguards:
     """R8: dropping the record of a removal also drops its fence."""
-    forget = Replica.forget_removals
+    forget = RingReplica.forget_removals
 
-    def forget_all(self: Replica, names: Iterable[str] | None = None) -> None:
+    def forget_all(self: RingReplica, names: Iterable[str] | None = None) -> None:
         gone = self.removed() if names is None else list(names)
         forget(self, gone)
         for name in gone:
             if name not in self.map:
                 self.map.fences.pop(name, None)
 
-    patch.setattr(Replica, "forget_removals", forget_all)
+    patch.setattr(RingReplica, "forget_removals", forget_all)
     return SAFE
 
 
@@ -155,8 +155,8 @@ def fence_stays_behind(patch: pytest.MonkeyPatch) -> Safeguards:
 
 def fence_not_in_deltas(patch: pytest.MonkeyPatch) -> Safeguards:
     """R6: a fence does not travel with deltas."""
-    make = Replica._item
-    patch.setattr(Replica, "_item", lambda self, name: replace(make(self, name), fence=0))
+    make = RingReplica._item
+    patch.setattr(RingReplica, "_item", lambda self, name: replace(make(self, name), fence=0))
     return SAFE
 
 
@@ -169,7 +169,7 @@ def context_without_what_was_replaced(patch: pytest.MonkeyPatch) -> Safeguards:
 def removal_fences_only_entries(patch: pytest.MonkeyPatch) -> Safeguards:
     """R6: a removal fences the incarnations of the entries, not all that are known."""
 
-    def shallow(self: RingState, name: str) -> Change:
+    def shallow(self: RingState, name: str) -> EntryChange:
         return self._write(name, None, fence=max(entry.incarnation for entry in self.siblings(name).values()))
 
     patch.setattr(RingState, "remove", shallow)
@@ -180,7 +180,7 @@ def insert_under_a_removed_incarnation(patch: pytest.MonkeyPatch) -> Safeguards:
     """R6a: an insert takes the removed incarnation again."""
     enter = RingState._enter
 
-    def low(self: RingState, who: Writer, *its: Any) -> Change:
+    def low(self: RingState, who: Writer, *its: Any) -> EntryChange:
         return enter(self, Writer(who.name, who.incarnation - 1 or 1) if who.name != self.me.name else who, *its)
 
     patch.setattr(RingState, "_enter", low)
@@ -208,19 +208,19 @@ def claims_of_old_incarnations_count(patch: pytest.MonkeyPatch) -> Safeguards:
 def delta_for_another_floor(patch: pytest.MonkeyPatch) -> Safeguards:
     """R4: a delta is made though the other has retired less."""
 
-    def answer(self: Replica, clock: Clock, *, differs: bool = False) -> Delta | Full:
+    def answer(self: RingReplica, clock: Clock, *, differs: bool = False) -> Delta | Full:
         if differs or not self._has_all_removals_since(clock):
             return self.full()
         return Delta(clock, self.history.clock(), tuple(self._item(name) for name in self.history.unknown_to(clock)))
 
-    patch.setattr(Replica, "answer", answer)
+    patch.setattr(RingReplica, "answer", answer)
     return SAFE
 
 
 def floor_taken_from_any_change(patch: pytest.MonkeyPatch) -> Safeguards:
     """R9: a floor is taken from a change that comes without what it retires."""
-    blocker = Replica._blocker
-    patch.setattr(Replica, "_blocker", lambda self, change: blocker(self, replace(change, floor=0)))
+    blocker = RingReplica._blocker
+    patch.setattr(RingReplica, "_blocker", lambda self, change: blocker(self, replace(change, floor=0)))
     return SAFE
 
 
@@ -228,7 +228,7 @@ def retirement_without_its_context(patch: pytest.MonkeyPatch) -> Safeguards:
     """R9: a retirement does not name the counts that it retires."""
     write = RingState._write
 
-    def bare(self: RingState, *its: Any, retired: Mapping[Writer, int] = {}, **how: Any) -> Change:
+    def bare(self: RingState, *its: Any, retired: Mapping[Writer, int] = {}, **how: Any) -> EntryChange:
         change = write(self, *its, retired=retired, **how)
         return replace(change, context={writer: n for writer, n in change.context.items() if writer not in retired})
 
@@ -245,17 +245,19 @@ def removal_forgets_without_a_frontier(patch: pytest.MonkeyPatch) -> Safeguards:
 def merge_takes_the_greater_side(patch: pytest.MonkeyPatch) -> Safeguards:
     """R1: the side with more events wins whole."""
 
-    def joined(self: Replica, name: str, theirs: Mapping[Dot, Entry], covers: Any, wall: float) -> Mapping[Dot, Entry]:
+    def joined(
+        self: RingReplica, name: str, theirs: Mapping[Dot, MemberEntry], covers: Any, wall: float
+    ) -> Mapping[Dot, MemberEntry]:
         ours = self.map.siblings(name)
         return theirs if all(covers(*dot) for dot in ours) else ours
 
-    patch.setattr(Replica, "_joined", joined)
+    patch.setattr(RingReplica, "_joined", joined)
     return SAFE
 
 
 def merge_is_a_union(patch: pytest.MonkeyPatch) -> Safeguards:
     """R1: whatever one side has stays."""
-    patch.setattr(Replica, "_joined", lambda self, name, theirs, *_: {**self.map.siblings(name), **theirs})
+    patch.setattr(RingReplica, "_joined", lambda self, name, theirs, *_: {**self.map.siblings(name), **theirs})
     return SAFE
 
 
@@ -272,15 +274,15 @@ def removed_state_is_kept(patch: pytest.MonkeyPatch) -> Safeguards:
 
 def forgotten_frontier_not_merged(patch: pytest.MonkeyPatch) -> Safeguards:
     """R1: a member that merges a whole state does not merge its frontier of forgotten removals."""
-    merge = Replica.merge
-    patch.setattr(Replica, "merge", lambda self, full, wall: merge(self, replace(full, forgotten={}), wall))
+    merge = RingReplica.merge
+    patch.setattr(RingReplica, "merge", lambda self, full, wall: merge(self, replace(full, forgotten={}), wall))
     return SAFE
 
 
 def lower_incarnations_stand(patch: pytest.MonkeyPatch) -> Safeguards:
     """R7: of two incarnations of a name the later announcement wins, not the higher incarnation."""
 
-    def resolve(siblings: Mapping[Dot, Entry]) -> Entry:
+    def resolve(siblings: Mapping[Dot, MemberEntry]) -> MemberEntry:
         node = max(siblings.values(), key=lambda each: each.announced)
         weight = max(siblings.values(), key=lambda each: each.weighed)
         return replace(node, weighed=weight.weighed, weight=weight.weight)

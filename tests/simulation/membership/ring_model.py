@@ -27,14 +27,14 @@ from random import Random
 from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.gossip.replication.entry import Claim, Rank, Writer
 from clusterkit.gossip.replication.frames import (
-    Change,
     ChangeOutcome,
     Clock,
     Delta,
+    EntryChange,
     Full,
     Known,
+    MembershipVerdict,
     Safeguards,
-    Verdict,
     known_in,
 )
 from clusterkit.gossip.replication.state import RingState
@@ -111,7 +111,7 @@ class World:
         process.state = RingState(writer, clock=clock, safeguards=self.safeguards)
         incorporate = process.state._incorporate
 
-        def recorded(change: Change, wall: float) -> list[Change]:
+        def recorded(change: EntryChange, wall: float) -> list[EntryChange]:
             process.incorporated.append(change)
             return incorporate(change, wall)
 
@@ -127,7 +127,7 @@ class World:
 
     def join(self, process: Process, file: File | None = None) -> None:
         """R12, at a seed of its island; alone it is a ring of one."""
-        seeds = [each for each in self.others(process) if each.state.verdict() is Verdict.IN]
+        seeds = [each for each in self.others(process) if each.state.verdict() is MembershipVerdict.IN]
         if any(each.name == process.name for each in self.others(process)):
             process.running = False
             return
@@ -140,7 +140,9 @@ class World:
             self.absorb(seed, process.state.full(), process.had, process.writer)
         self.stand_up(process)
         if seeds and self.chance.random() < 0.8:
-            self.push(seed, process.state.own_change() if process.state.verdict() is Verdict.IN else None, seed.had)
+            self.push(
+                seed, process.state.own_change() if process.state.verdict() is MembershipVerdict.IN else None, seed.had
+            )
 
     def settle_incarnation(self, process: Process, known: Known, file: File | None) -> None:
         stale = file is not None and self.is_stale(file, known)
@@ -166,12 +168,12 @@ class World:
     def stand_up(self, process: Process) -> None:
         """R11: announce again, or stop."""
         verdict = process.state.verdict()
-        if verdict is Verdict.UNANNOUNCED:
+        if verdict is MembershipVerdict.UNANNOUNCED:
             wall = self.wall(process)
             self.write(process, process.name, lambda: process.state.announce("10.0.0.1", process.port, b"", wall))
             insist(process.name in process.state, "fence: an announcement is not visible to its writer")
             self.believe(process, process.name, Claim(process.writer.incarnation, 0, Rank.ALIVE, process.ready))
-        elif verdict is not Verdict.IN:
+        elif verdict is not MembershipVerdict.IN:
             process.out = True
 
     def come_back(self, process: Process) -> None:
@@ -182,7 +184,7 @@ class World:
 
     # -- writing, with the record
 
-    def write(self, process: Process, name: str, make: Callable[[], Change | None]) -> Event | None:
+    def write(self, process: Process, name: str, make: Callable[[], EntryChange | None]) -> Event | None:
         """Let a process write, and record the write."""
         state = process.state
         before = dict(state.siblings(name))
@@ -198,7 +200,7 @@ class World:
         self.push(process, change, process.had)
         return event
 
-    def push(self, process: Process, change: Change | None, had: int) -> None:
+    def push(self, process: Process, change: EntryChange | None, had: int) -> None:
         if change is None:
             return
         for other in self.others(process):
@@ -256,7 +258,7 @@ class World:
         if not process.running or process.out or self.chance.random() < 0.1:
             return
         match told.frame:
-            case Change():
+            case EntryChange():
                 delivery = process.state.deliver(told.frame, self.wall(process))
                 self.taken(process)
                 if delivery is ChangeOutcome.NEW and self.chance.random() < 0.3:

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from clusterkit.gossip.replication.entry import Claim, Writer
-from clusterkit.gossip.replication.frames import Change, Clock, Delta, Full
+from clusterkit.gossip.replication.frames import Clock, Delta, EntryChange, Full
 from clusterkit.gossip.replication.state import RingState
 
 
@@ -35,7 +35,7 @@ class Process:
     files: list[File] = field(default_factory=list)
     heard: dict[str, Claim] = field(default_factory=dict)
     checked: tuple[object, ...] = ()
-    incorporated: list[Change] = field(default_factory=list)  # changes that are not in `had` yet
+    incorporated: list[EntryChange] = field(default_factory=list)  # changes that are not in `had` yet
 
     @property
     def writer(self) -> Writer:
@@ -47,6 +47,6 @@ class Told(NamedTuple):
 
     to: Process
     sender: Writer
-    frame: Change | Delta | Full | Clock | tuple[str, Claim]
+    frame: EntryChange | Delta | Full | Clock | tuple[str, Claim]
     had: int
     asked: Process | None = None

@@ -7,8 +7,8 @@ messages of `Wrong` have the prefixes that `tests.simulation.membership.ring_mod
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from clusterkit.gossip.replication.entry import Claim, Dot, Entry, WriteStamp
-from clusterkit.gossip.replication.frames import Change
+from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, WriteStamp
+from clusterkit.gossip.replication.frames import EntryChange
 from clusterkit.gossip.replication.state import RingState
 
 _NEVER = WriteStamp(0, "", 0)
@@ -30,7 +30,7 @@ class Event:
     bit: int
     dot: Dot
     name: str
-    entry: Entry | None
+    entry: MemberEntry | None
     replaced: list["Event"]
     fence: int
     killers: int = 0  # the events that replaced it
@@ -64,7 +64,7 @@ class Record:
         self.by_dot: dict[Dot, Event] = {}
         self.by_name: dict[str, list[Event]] = {}
 
-    def put(self, change: Change, before: Mapping[Dot, Entry]) -> Event:
+    def put(self, change: EntryChange, before: Mapping[Dot, MemberEntry]) -> Event:
         """Record a write and the events that it replaced."""
         insist(change.dot not in self.by_dot, f"dot: {change.dot} is written twice")
         replaced = [self.by_dot[dot] for dot in before]
@@ -90,7 +90,7 @@ class Record:
         event.forsaken = sum(each.bit for each in old) & ~had
 
     @staticmethod
-    def check_stamps(event: Event, entry: Entry) -> None:
+    def check_stamps(event: Event, entry: MemberEntry) -> None:
         mine = [
             stamp for stamp in (entry.announced, entry.weighed) if (stamp.name, stamp.incarnation) == event.dot.writer
         ]
@@ -154,5 +154,5 @@ class Record:
         return mask
 
 
-def _outdated(claim: Claim, entry: Entry | None) -> bool:
+def _outdated(claim: Claim, entry: MemberEntry | None) -> bool:
     return entry is not None and claim.incarnation < entry.incarnation

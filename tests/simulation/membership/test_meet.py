@@ -7,14 +7,14 @@ import pytest
 
 from clusterkit import AddressError, JoinTimeout
 from clusterkit.errors import CrossedDials
-from clusterkit.gossip.driver import Driver
+from clusterkit.gossip.driver import MembershipDriver
 from clusterkit.gossip.protocol.messages import Pull
 from clusterkit.testing import SimCluster
 
 
 def answer_pulls_late(monkeypatch):
     """Separate a node's acceptance from its members. Otherwise the simulated network delivers both in one record."""
-    step = Driver.step
+    step = MembershipDriver.step
 
     def delayed(driver, event):
         if isinstance(getattr(event, "message", None), Pull):
@@ -22,7 +22,7 @@ def answer_pulls_late(monkeypatch):
         else:
             step(driver, event)
 
-    monkeypatch.setattr(Driver, "step", delayed)
+    monkeypatch.setattr(MembershipDriver, "step", delayed)
 
 
 @pytest.mark.simulation(seeds=3)

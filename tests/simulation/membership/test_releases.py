@@ -9,7 +9,7 @@ import pytest
 from clusterkit import MemberJoined, VersionMismatch
 from clusterkit.admin.server import CommandServer
 from clusterkit.core.version import RELEASE
-from clusterkit.gossip.driver import Driver
+from clusterkit.gossip.driver import MembershipDriver
 from clusterkit.gossip.protocol.events import LinkOpened, MessageReceived
 from clusterkit.gossip.protocol.messages import Hello
 from clusterkit.gossip.release_check import ReleaseCheck
@@ -79,14 +79,14 @@ async def test_a_ring_of_32_forms_when_half_of_it_runs_the_previous_release(aske
 
 
 async def test_the_messages_that_have_waited_for_the_answer_are_handled_in_order(monkeypatch):
-    step, heard = Driver.step, []
+    step, heard = MembershipDriver.step, []
 
     def note(driver, event):
         if isinstance(event, LinkOpened | MessageReceived) and event.name == "v0.12.0":
             heard.append(type(getattr(event, "message", event)))
         step(driver, event)
 
-    monkeypatch.setattr(Driver, "step", note)
+    monkeypatch.setattr(MembershipDriver, "step", note)
     async with SimCluster(["a"]) as sim:
         await sim.start("v0.12.0")
         assert heard[:2] == [LinkOpened, Hello]

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from clusterkit import Config, GenServer, Node, call
-from clusterkit.gossip.driver import REDIAL, REDIALLED, Driver
+from clusterkit.gossip.driver import REDIAL, REDIALLED, MembershipDriver
 from clusterkit.testing import SimCluster, simulate
 from clusterkit.transport.link import Link
 from tests.simulation.membership.test_formation import run
@@ -42,7 +42,7 @@ def test_a_member_is_also_found_after_its_second_outage():
 
 
 def test_the_backoff_of_a_link_is_too_slow_for_a_member_that_is_no_seed(monkeypatch):
-    monkeypatch.setattr(Driver, "_redial", lambda _: asyncio.sleep(0))
+    monkeypatch.setattr(MembershipDriver, "_redial", lambda _: asyncio.sleep(0))
     assert None in [read_after_restart("b", 100, seed) for seed in range(4)]
 
 

@@ -9,7 +9,7 @@ import pytest
 from clusterkit import NoQuorum
 from clusterkit.runtime import Tasks, now
 from clusterkit.store.protocol.operations import KeyOperation
-from clusterkit.store.sql.lane import MAX_BATCH, Lane, Outdated
+from clusterkit.store.sql.lane import MAX_BATCH, DatabaseLane, Outdated
 from clusterkit.store.sql.postgres.places import Places
 from clusterkit.testing.loop import simulate
 
@@ -74,7 +74,7 @@ def test_a_lane_recovers(wait, commit, rate, timeouts):
             await connection.take(commit)
             return batch
 
-        lane = Lane(run, str, tasks, TIMEOUT)
+        lane = DatabaseLane(run, str, tasks, TIMEOUT)
         try:
             return await last_failure(lambda timeout: lane.add(KeyOperation("put", 0, ""), timeout), rate, timeouts)
         finally:
@@ -93,7 +93,7 @@ def test_a_patient_operation_on_a_dead_connection_does_not_hold_its_lane():
             await asyncio.sleep(3_000 if len(batches) == 1 else 0)
             return batch
 
-        lane = Lane(run, str, tasks, TIMEOUT)
+        lane = DatabaseLane(run, str, tasks, TIMEOUT)
         patient = lane.add(KeyOperation("put", 0, "patient"), 600)
         await asyncio.sleep(1)
         with suppress(NoQuorum):

@@ -6,7 +6,7 @@ import pytest
 
 from clusterkit import GenServer, MailboxFull, call, connect
 from clusterkit.actors.streams.ends import PULL
-from clusterkit.client.connection import Connection
+from clusterkit.client.connection import ClientConnection
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
 
@@ -22,14 +22,14 @@ class Numbers(GenServer):
 
 @pytest.mark.simulation(seed=1)
 async def test_a_refused_pull_is_not_overtaken(monkeypatch: pytest.MonkeyPatch) -> None:
-    request, refusals = Connection.request, [MailboxFull("the member is busy")]
+    request, refusals = ClientConnection.request, [MailboxFull("the member is busy")]
 
     async def refuse_the_first_pull(connection, operation, arguments, *options):
         if PULL in arguments and refusals:
             raise refusals.pop()
         return await request(connection, operation, arguments, *options)
 
-    monkeypatch.setattr(Connection, "request", refuse_the_first_pull)
+    monkeypatch.setattr(ClientConnection, "request", refuse_the_first_pull)
     async with SimCluster(1) as sim:
         await sim["a"].start(Numbers(), name="numbers")
         async with (

@@ -14,8 +14,8 @@ from clusterkit.gossip.protocol.events import (
     LinkOpened,
     MessageReceived,
     Notify,
+    RingEntered,
     Send,
-    Started,
     Tick,
 )
 from clusterkit.gossip.protocol.membership import Membership
@@ -65,7 +65,7 @@ class Mesh:
         machine = Membership(node_of(name, incarnation), rng, lambda: WALL + self.now, **self._how, **how)
         self.machines[name] = machine
         self.effects[name] = []
-        self.step(name, Started(saved, seeds))
+        self.step(name, RingEntered(saved, seeds))
         return machine
 
     def step(self, name: str, event: Event) -> list[Effect]:

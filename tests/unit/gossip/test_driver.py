@@ -14,22 +14,22 @@ from clusterkit import Node
 from clusterkit.core.identity import NodeId
 from clusterkit.disk.state_file import StateFile
 from clusterkit.errors import AuthFailed, NotInRing, OldIncarnation, PeerLeaving, UsageError, WrongRing
-from clusterkit.gossip.driver import Driver
+from clusterkit.gossip.driver import MembershipDriver
 from clusterkit.gossip.members import MemberUp, State
 from clusterkit.gossip.protocol.events import (
     Effect,
     Insert,
     Notify,
     Remove,
+    RingEntered,
     Send,
     SetReady,
     SetWeight,
-    Started,
     Stopped,
 )
 from clusterkit.gossip.protocol.membership import Membership
 from clusterkit.gossip.protocol.messages import FullState, ProbeAck, unpack
-from clusterkit.gossip.replication.frames import Verdict
+from clusterkit.gossip.replication.frames import MembershipVerdict
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.kernel.events import DeadLetter
 from clusterkit.kernel.kernel import Kernel
@@ -44,13 +44,13 @@ pytestmark = pytest.mark.simulation
 @contextlib.asynccontextmanager
 async def driving(
     kernel: Kernel, store: StateFile | None = None, told: Callable[[Effect], object] = lambda effect: None
-) -> AsyncIterator[Driver]:
+) -> AsyncIterator[MembershipDriver]:
     """Provide a started driver."""
     membership = Membership(kernel.id, Random(1), wall_time)
-    driver = kernel.inbound.ring = Driver(
+    driver = kernel.inbound.ring = MembershipDriver(
         kernel, membership, StateDirectory(store), lambda effect: (told(effect), None)[1]
     )
-    driver.step(Started())
+    driver.step(RingEntered())
     try:
         yield driver
     finally:
@@ -58,7 +58,7 @@ async def driving(
         await driver.aclose(save=False)
 
 
-async def linked(floors: Floors, driver: Driver) -> Node:
+async def linked(floors: Floors, driver: MembershipDriver) -> Node:
     """Start node b and wait until the driver's node is linked to it."""
     b = await floors.node("b")
     driver.step(Insert(b.id))
@@ -67,7 +67,7 @@ async def linked(floors: Floors, driver: Driver) -> Node:
 
 
 async def test_any_record_of_a_member_stands_in_for_its_answers(monkeypatch):
-    def send_no_answers(driver, link, message, send=Driver._send):
+    def send_no_answers(driver, link, message, send=MembershipDriver._send):
         if not isinstance(message, ProbeAck):
             send(driver, link, message)
 
@@ -77,7 +77,7 @@ async def test_any_record_of_a_member_stands_in_for_its_answers(monkeypatch):
             b = await linked(floors, driver)
             await asyncio.sleep(1)
             told.clear()
-            monkeypatch.setattr(Driver, "_send", send_no_answers)
+            monkeypatch.setattr(MembershipDriver, "_send", send_no_answers)
             for _ in range(1_000):  # more often than the detector ticks
                 await b.kernel.links.get("a").alive(1.0)  # a record that is no ring message
                 await asyncio.sleep(0.005)
@@ -183,7 +183,7 @@ async def test_peer_that_knows_a_later_incarnation_supersedes_this_node() -> Non
             driver.unreached(b.id, OldIncarnation("a later one is known", 0))
             assert driver.membership.stopped is None
             driver.unreached(b.id, OldIncarnation("a later one is known", 1 << 40))
-            assert Stopped(Verdict.SUPERSEDED) in told
+            assert Stopped(MembershipVerdict.SUPERSEDED) in told
 
 
 async def test_leave_goodbye_removes_the_member_and_drop_goodbye_does_not() -> None:

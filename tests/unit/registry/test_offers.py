@@ -12,13 +12,13 @@ from clusterkit.errors import ConfigError, UnsupportedPayload
 from clusterkit.gossip.members import Lagged, Member, State
 from clusterkit.registry.offers import (
     META_KEY,
-    Backlog,
     Catalogue,
     Offer,
     ServiceChanged,
     ServiceEvent,
     ServiceOffline,
     ServiceOnline,
+    UnreadEvents,
     check_meta,
     check_requirements,
     check_text,
@@ -263,7 +263,7 @@ def test_required_by_merges_the_requirements_of_all_offers() -> None:
 # -- a reader's backlog
 
 
-def drained(backlog: Backlog) -> list[ServiceEvent | Lagged]:
+def drained(backlog: UnreadEvents) -> list[ServiceEvent | Lagged]:
     read: list[ServiceEvent | Lagged] = []
     while (event := backlog.take()) is not None:
         read.append(event)
@@ -271,7 +271,7 @@ def drained(backlog: Backlog) -> list[ServiceEvent | Lagged]:
 
 
 def test_reader_gets_the_online_offers_and_then_later_events() -> None:
-    backlog = Backlog([GATE, DATA], 10)
+    backlog = UnreadEvents([GATE, DATA], 10)
     changed = replace(DATA, meta={"x": 1})
     later: list[ServiceEvent] = [ServiceOnline(replace(GATE, peer=B)), ServiceOffline(replace(GATE, peer=B), "left")]
     for event in later:
@@ -285,20 +285,20 @@ def test_reader_gets_the_online_offers_and_then_later_events() -> None:
 
 
 def test_offer_that_ends_before_the_first_read_is_never_reported() -> None:
-    backlog = Backlog([GATE, DATA], 10)
+    backlog = UnreadEvents([GATE, DATA], 10)
     changed = replace(DATA, meta={"x": 1})
     backlog.put(ServiceOffline(GATE, "left"))
     backlog.put(ServiceChanged(changed))
     assert drained(backlog) == [ServiceOnline(changed)]
 
 
-def put_all(backlog: Backlog, *events: ServiceEvent) -> None:
+def put_all(backlog: UnreadEvents, *events: ServiceEvent) -> None:
     for event in events:
         backlog.put(event)
 
 
 def test_slow_reader_gets_lagged_and_then_the_net_changes() -> None:
-    backlog = Backlog([GATE, DATA], 2)
+    backlog = UnreadEvents([GATE, DATA], 2)
     assert len(drained(backlog)) == 2
     at_b, again, changed = replace(GATE, peer=B), replace(GATE, peer=NEXT), replace(DATA, meta={"x": 1})
     put_all(
@@ -322,7 +322,7 @@ def test_slow_reader_gets_lagged_and_then_the_net_changes() -> None:
 
 
 def test_changes_that_cancel_out_are_reported_only_as_lagged() -> None:
-    backlog = Backlog([GATE], 1)
+    backlog = UnreadEvents([GATE], 1)
     assert drained(backlog) == [ServiceOnline(GATE)]
     put_all(backlog, ServiceOffline(GATE, "down"), ServiceOnline(GATE))
     assert drained(backlog) == [Lagged(2)]
@@ -331,7 +331,7 @@ def test_changes_that_cancel_out_are_reported_only_as_lagged() -> None:
 
 
 def test_reader_that_lags_while_catching_up_gets_lagged_again() -> None:
-    backlog = Backlog([], 1)
+    backlog = UnreadEvents([], 1)
     at_b, again = replace(GATE, peer=B), replace(GATE, peer=NEXT)
     put_all(backlog, ServiceOnline(GATE), ServiceOnline(at_b))
     assert backlog.take() == Lagged(2)
@@ -343,7 +343,7 @@ def test_reader_that_lags_while_catching_up_gets_lagged_again() -> None:
 
 
 def test_old_incarnation_goes_offline_before_the_new_incarnation_comes_online() -> None:
-    backlog = Backlog([GATE, DATA], 1)
+    backlog = UnreadEvents([GATE, DATA], 1)
     drained(backlog)
     changed, gate, data = replace(GATE, meta={}), replace(GATE, peer=NEXT), replace(DATA, peer=NEXT)
     put_all(backlog, ServiceChanged(changed), ServiceChanged(replace(changed, requirements=())))
@@ -354,7 +354,7 @@ def test_old_incarnation_goes_offline_before_the_new_incarnation_comes_online() 
 
 
 def test_catching_up_with_a_restart_reports_the_old_incarnation_offline_first() -> None:
-    backlog = Backlog([GATE], 1)
+    backlog = UnreadEvents([GATE], 1)
     drained(backlog)
     again = replace(GATE, peer=NEXT)
     put_all(backlog, ServiceOffline(GATE, "restarted"), ServiceOnline(again))

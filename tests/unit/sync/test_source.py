@@ -1,14 +1,14 @@
-"""A `Source` follows its member from one event loop to another."""
+"""A `NodeSource` follows its member from one event loop to another."""
 
 import asyncio
 
 import pytest
 
 from clusterkit.sync import loop
-from clusterkit.sync.source import Moved, Source
+from clusterkit.sync.source import Moved, NodeSource
 
 
-class Moving(Source):
+class Moving(NodeSource):
     """Its member leaves the background loop for ``later`` while the first call is on its way."""
 
     opened = None

@@ -6,7 +6,7 @@ import resource
 import pytest
 
 from clusterkit.transport import capacity
-from clusterkit.transport.capacity import Budget, Occupancy, Throttle, connection_limit, raise_file_limit
+from clusterkit.transport.capacity import ByteBudget, Occupancy, Throttle, connection_limit, raise_file_limit
 
 
 @pytest.mark.parametrize(("files", "limit"), [(1, 1), (256, 64), (10_000, 100), (resource.RLIM_INFINITY, 100)])
@@ -54,7 +54,7 @@ def test_a_port_full_of_busy_clients_refuses_the_next() -> None:
 
 def test_the_connection_that_stalls_longest_loses_its_memory() -> None:
     held = {"drained": 4, "moving": 2, "stalled": 3, "new": 6}
-    budget = Budget(10, held.__getitem__)
+    budget = ByteBudget(10, held.__getitem__)
     assert [budget.update(name) for name in ("drained", "moving", "stalled", "moving")] == [[]] * 4
     held["drained"] = 0
     assert (budget.update("new"), budget.total) == (["stalled"], 8)

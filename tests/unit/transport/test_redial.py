@@ -15,7 +15,7 @@ from clusterkit.transport.redial import (
     Lost,
     Opened,
     Parted,
-    Reach,
+    RedialMachine,
     RedialTick,
     Unwanted,
     Wanted,
@@ -32,18 +32,18 @@ class Highest(Random):
 REFUSED, SILENT = DialFailed(refused=True, why="refused"), DialFailed(refused=False, why="timed out")
 
 
-def reach() -> Reach:
-    return Reach(Backoff(0.1, 5.0, Highest()))
+def reach() -> RedialMachine:
+    return RedialMachine(Backoff(0.1, 5.0, Highest()))
 
 
-def after(*events: tuple[Event, float]) -> Reach:
+def after(*events: tuple[Event, float]) -> RedialMachine:
     machine = reach()
     for event, now in events:
         machine.step(event, now)
     return machine
 
 
-def opened() -> Reach:
+def opened() -> RedialMachine:
     return after((Wanted(), 0.0), (Opened(), 0.0))
 
 

@@ -17,7 +17,7 @@ from clusterkit import VectorClock, job, message, register_type
 from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.jobs.declaring.json_values import JsonDict, JsonList
 from clusterkit.jobs.running.step_results import Expected, json_problem, pack_value
-from clusterkit.jobs.storage.inbox import Inbox, SentValue
+from clusterkit.jobs.storage.inbox import JobInbox, SentValue
 from clusterkit.values.annotations import codec_of
 from clusterkit.values.field_checks import Mismatch
 from clusterkit.values.payload import decode_plain
@@ -254,7 +254,7 @@ async def test_a_stored_json_value_and_a_stored_shape_of_release_0_5_0_are_read(
         async def get(self, _key):
             return [1, "verdict", "id", 7.0, b"\xa1y", True]
 
-    sent = await Inbox(OneValue(), "generation").read("address")
+    sent = await JobInbox(OneValue(), "generation").read("address")
     assert (sent.name, decode_plain(sent.value), sent.is_json) == ("verdict", "y", True)
     shape = b"\x92\xa7Verdict\x92\xa6one of\x92\xa1y\xa3YES"
     assert not json_problem("y", shape)

@@ -1,6 +1,6 @@
 """A session with numbered messages of each kind that the rules for a crowded link distinguish."""
 
-from clusterkit.wire.outgoing import Lane, Outbox, Outgoing
+from clusterkit.wire.outgoing import Lane, OutboxLimits, Outgoing
 from clusterkit.wire.session import Session
 
 KINDS = ("reply", "call", "cast", "piece", "vote", "vote reply", "write", "large write")
@@ -19,7 +19,7 @@ class Message(Outgoing):
 
 class CrowdedOutbox:
     def __init__(self, **limits):
-        self.session = Session(1, Outbox(**limits))
+        self.session = Session(1, OutboxLimits(**limits))
         self._messages = []
 
     def put(self, kind, size=10):

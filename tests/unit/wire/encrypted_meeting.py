@@ -6,7 +6,17 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from clusterkit.wire.admission import Here, judge
 from clusterkit.wire.encryption import EncryptedWriter, X25519Share
-from clusterkit.wire.handshake import Admit, Admitted, Initiator, Judge, Judged, Proven, Received, Responder, Write
+from clusterkit.wire.handshake import (
+    Admit,
+    Admitted,
+    BytesReceived,
+    Initiator,
+    Judge,
+    Judged,
+    Proven,
+    Responder,
+    WriteBytes,
+)
 from clusterkit.wire.proof import Encryption, Party, expand, prepare_cookies, sha256
 from clusterkit.wire.record import Kind, part
 from clusterkit.wire.session import Resume
@@ -44,11 +54,11 @@ def meet(ours=OF_I, theirs=OF_R, *, change=lambda sent: sent[-1], caller=A, key=
         side, effect = pending.pop(0)
         meeting.last[side], effects = effect, []
         match effect:
-            case Write():
+            case WriteBytes():
                 meeting.sent.append(effect.data)
                 side, data = "R" if side == "I" else "I", change(meeting.sent)
                 while data and (size := machines[side].wants):
-                    effects += machines[side].step(Received(data[:size]), 0)
+                    effects += machines[side].step(BytesReceived(data[:size]), 0)
                     data = data[size:]
             case Admit():
                 effects = machines[side].step(Admitted(), 0)

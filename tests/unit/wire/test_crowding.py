@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from clusterkit.wire.crowding import Backlog, Pace, must_follow
+from clusterkit.wire.crowding import BacklogDetector, OutboxPacer, must_follow
 from clusterkit.wire.messages import Op, pack
 from clusterkit.wire.outgoing import Cast, Lane, Notice, Outgoing, Signal
 from tests.unit.wire.crowded_outbox import CrowdedOutbox, Message
@@ -92,7 +92,7 @@ def test_only_the_messages_of_programs_are_barriers():
 
 @pytest.mark.parametrize(("rate", "expected"), [(100_000, 2 << 20), (8_000_000, 5_000_000), (40_000_000, 16 << 20)])
 def test_a_flooded_outbox_settles_at_half_a_second_beside_the_bytes_under_way(rate, expected):
-    pace, limit = Pace(), 16 << 20
+    pace, limit = OutboxPacer(), 16 << 20
     for step in range(1_000):
         limit = min(16 << 20, pace.limit(step / 2, step * rate // 2, limit - 1_000_000, limit, 1 << 20))
     assert limit == expected
@@ -100,6 +100,6 @@ def test_a_flooded_outbox_settles_at_half_a_second_beside_the_bytes_under_way(ra
 
 @pytest.mark.parametrize(("queued", "first"), [([1_001], [3]), ([1_000], []), ([2_000] * 5 + [0], [])])
 def test_a_backlog_counts_only_if_it_outlasts_every_check(queued, first):
-    backlog = Backlog()
+    backlog = BacklogDetector()
     checks = [(step / 2, step * 1_000, queued[step % len(queued)]) for step in range(200)]
     assert [check[0] for check in checks if backlog.check(*check)][:1] == first

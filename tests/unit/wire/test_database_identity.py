@@ -6,7 +6,7 @@ import pytest
 
 from clusterkit import WrongDatabase, WrongRing
 from clusterkit.wire.admission import Here, judge, refusal
-from clusterkit.wire.proof import Party, Role, Status, parse_proof, proof
+from clusterkit.wire.proof import HandshakeStatus, Party, Role, parse_proof, proof
 
 POSTGRES, SQLITE = "postgresql-0123456789ab", "sqlite-0123456789ab-cdef"
 
@@ -17,9 +17,9 @@ def test_a_release_without_databases_sees_another_ring(database):
     sent = proof(3, member, Role.NODE, lambda _: bytes(32))
     assert parse_proof(sent, 3)[0] == member
     assert f"shop.{database}".encode() in sent
-    assert judge(Party("b", 1, "shop"), Here(member)) is Status.RING
-    assert judge(replace(member, name="b"), Here(member)) is Status.ACCEPT
-    assert judge(Party("b", 1, "shop", Role.CLIENT), Here(member)) is Status.ACCEPT
+    assert judge(Party("b", 1, "shop"), Here(member)) is HandshakeStatus.RING
+    assert judge(replace(member, name="b"), Here(member)) is HandshakeStatus.ACCEPT
+    assert judge(Party("b", 1, "shop", Role.CLIENT), Here(member)) is HandshakeStatus.ACCEPT
 
 
 @pytest.mark.parametrize(
@@ -33,6 +33,6 @@ def test_a_release_without_databases_sees_another_ring(database):
 )
 def test_the_refusal_says_how_the_databases_differ(theirs, mine, words):
     responder, me = Party("a", 1, "shop", database=theirs), Party("b", 1, "shop", database=mine)
-    error = refusal(Status.RING, responder, me)
+    error = refusal(HandshakeStatus.RING, responder, me)
     assert (type(error), words in str(error)) == (WrongDatabase, True)
-    assert type(refusal(Status.RING, replace(responder, ring="chat"), me)) is WrongRing
+    assert type(refusal(HandshakeStatus.RING, replace(responder, ring="chat"), me)) is WrongRing

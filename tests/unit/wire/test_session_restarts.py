@@ -7,7 +7,7 @@ from clusterkit import WrongDatabase
 from clusterkit.wire.admission import refusal
 from clusterkit.wire.messages import Op
 from clusterkit.wire.outgoing import Cast
-from clusterkit.wire.proof import Party, Role, Status
+from clusterkit.wire.proof import HandshakeStatus, Party, Role
 
 
 @pytest.mark.parametrize(("to", "expected"), [("log", True), (7, False), ("clusterkit.locks", False)])
@@ -18,5 +18,5 @@ def test_only_casts_to_a_programs_name_outlive_a_restart(to, expected):
 
 
 def test_a_refused_probe_means_a_copy_of_the_database():
-    error = refusal(Status.RING, Party("a", 1, ring="shop"), Party("probe", 1, role=Role.CLIENT))
+    error = refusal(HandshakeStatus.RING, Party("a", 1, ring="shop"), Party("probe", 1, role=Role.CLIENT))
     assert isinstance(error, WrongDatabase)

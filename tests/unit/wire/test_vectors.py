@@ -10,17 +10,17 @@ from clusterkit.wire.channel import Channel, Deliver, Goodbye, Health, Ponged, R
 from clusterkit.wire.handshake import (
     Admit,
     Admitted,
+    BytesReceived,
     Initiator,
     Judge,
     Judged,
     Proven,
-    Received,
     Rejected,
     Responder,
-    Write,
+    WriteBytes,
 )
-from clusterkit.wire.outgoing import Lane, Outbox, Outgoing
-from clusterkit.wire.proof import Party, RecordKeys, Role, Status, expand, opening, prepare_cookies, proof
+from clusterkit.wire.outgoing import Lane, OutboxLimits, Outgoing
+from clusterkit.wire.proof import HandshakeStatus, Party, RecordKeys, Role, expand, opening, prepare_cookies, proof
 from clusterkit.wire.record import Kind, RecordWriter, part
 from clusterkit.wire.session import Resume, Session, _counted
 
@@ -78,23 +78,23 @@ class Meeting:
         one = Initiator(dialling, keys[0], nonce_i, expected=expected, known_incarnation=lambda name: 0, now=0.0)
         other = Responder(listening, keys, nonce_r, now=0.0)
         [hello] = one.start()
-        assert isinstance(hello, Write)
-        [chal] = other.step(Received(hello.data), 0.0)
-        assert isinstance(chal, Write)
+        assert isinstance(hello, WriteBytes)
+        [chal] = other.step(BytesReceived(hello.data), 0.0)
+        assert isinstance(chal, WriteBytes)
         self.opening = hello.data, chal.data
-        _, auth_i = one.step(Received(chal.data), 0.0)
-        assert isinstance(auth_i, Write)
+        _, auth_i = one.step(BytesReceived(chal.data), 0.0)
+        assert isinstance(auth_i, WriteBytes)
         self.auth_i = auth_i.data
-        other.step(Received(self.auth_i[:2]), 0.0)
-        assert other.step(Received(self.auth_i[2:]), 0.0) == [Admit()]
+        other.step(BytesReceived(self.auth_i[:2]), 0.0)
+        assert other.step(BytesReceived(self.auth_i[2:]), 0.0) == [Admit()]
         [question] = other.step(Admitted(), 0.0)
         assert isinstance(question, Judge)
         verdict = Judged(judge(question.caller, Here(listening)), listening.incarnation)
         auth_r, self.by_responder = other.step(verdict, 0.0)
-        assert isinstance(auth_r, Write)
+        assert isinstance(auth_r, WriteBytes)
         self.auth_r = auth_r.data
-        one.step(Received(self.auth_r[:2]), 0.0)
-        [self.by_initiator] = one.step(Received(self.auth_r[2:]), 0.0)
+        one.step(BytesReceived(self.auth_r[:2]), 0.0)
+        [self.by_initiator] = one.step(BytesReceived(self.auth_r[2:]), 0.0)
 
     @property
     def keys(self) -> RecordKeys:
@@ -135,7 +135,7 @@ def test_handshake_of_two_nodes_matches_the_vectors() -> None:
 
 
 def test_resending_after_a_reconnect_matches_the_vectors() -> None:
-    a, b = Session(3, Outbox()), Session(7, Outbox())
+    a, b = Session(3, OutboxLimits()), Session(7, OutboxLimits())
 
     one, other = Meeting(NODE_A, NODE_B).channels()
     one.start(a)
@@ -191,7 +191,7 @@ def test_goodbye_record_of_the_second_connection_matches_the_vectors() -> None:
     assert writer.seal([part(Kind.ACK, ack), part(Kind.GOODBYE, goodbye)]) == V["again.I2"]
 
     _, other = Meeting(NODE_A, NODE_B, NEXT_COOKIE, (0x33, 0x44)).channels()
-    b = Session(7, Outbox())
+    b = Session(7, OutboxLimits())
     b.peer, b.received, b.written, b.acked = 3, 3, 1, 0
     b._unacked.append(_counted([Outgoing(NIL, Lane.REQUEST)]))
     effects = []
@@ -206,13 +206,13 @@ def test_refusal_for_another_ring_matches_the_vectors() -> None:
     there = replace(NODE_B, ring="test")
     meeting = Meeting(NODE_A, there)
     assert (meeting.auth_i, meeting.auth_r) == (V["AUTH_I"], V["ring.AUTH_R"])
-    assert meeting.by_initiator == Rejected(Status.RING, there)
+    assert meeting.by_initiator == Rejected(HandshakeStatus.RING, there)
 
 
 def test_refusal_for_another_version_matches_the_vectors() -> None:
     meeting = Meeting(replace(NODE_A, version=2), NODE_B)
     assert (meeting.auth_i, meeting.auth_r) == (V["vers.AUTH_I"], V["vers.AUTH_R"])
-    assert meeting.by_initiator == Rejected(Status.VERSION, NODE_B)
+    assert meeting.by_initiator == Rejected(HandshakeStatus.VERSION, NODE_B)
 
 
 def test_client_handshake_matches_the_vectors() -> None:

@@ -17,10 +17,10 @@ from clusterkit.errors import ConfigError, StoreError
 from clusterkit.runtime import now
 from clusterkit.store.protocol.operations import KeyOperation
 from clusterkit.store.sql.additions import arguments_of
-from clusterkit.store.sql.dialect import LOAD, Attempt, Unavailable
+from clusterkit.store.sql.dialect import LOAD, CommitAttempt, Unavailable
 from clusterkit.store.sql.plan import Plan
 from clusterkit.store.sql.postgres import sharing
-from clusterkit.store.sql.postgres.connections import Connection, Connections, state_of
+from clusterkit.store.sql.postgres.connections import Connections, PostgresConnection, state_of
 from clusterkit.store.sql.postgres.functions import ADD, COMMIT, COMMIT_ASSUMED
 from clusterkit.store.sql.postgres.tables import Tables, Use, translate
 from clusterkit.store.sql.url import PostgresUrl
@@ -143,7 +143,7 @@ class PostgresDialect:
         """Whether the database has the function for `add`."""
         return self._tables.can_add
 
-    async def _set_up(self, connection: Connection) -> None:
+    async def _set_up(self, connection: PostgresConnection) -> None:
         await self._tables.configure(connection)
         await self._tables.check(connection)
         self.local_host, self._is_direct = connection.local_host, connection.is_direct
@@ -156,12 +156,14 @@ class PostgresDialect:
         """Run a statement that writes."""
         await self.query(sql, *arguments)
 
-    async def commit(self, plan: Plan, attempt: Attempt) -> bool:
+    async def commit(self, plan: Plan, attempt: CommitAttempt) -> bool:
         """Apply a plan if its guards hold."""
         rows = await self._call(attempt, _COMMIT, (plan.valid_until, *_arguments(plan)), _size_of(plan))
         return bool(rows and rows[0][0])
 
-    async def commit_assumed(self, plan: Plan, attempt: Attempt, keys: Collection[str]) -> Sequence[Sequence[Any]]:
+    async def commit_assumed(
+        self, plan: Plan, attempt: CommitAttempt, keys: Collection[str]
+    ) -> Sequence[Sequence[Any]]:
         """Commit a ``plan`` that was made without reading, and return no rows.
 
         If the plan is refused, return the rows of `LOAD` for ``keys`` and for the plan's requests.
@@ -171,15 +173,17 @@ class PostgresDialect:
             return await self.query(LOAD, encoded, [change.request for change in plan.changes])
         return rows
 
-    async def add(self, additions: Sequence[KeyOperation], attempt: Attempt) -> Sequence[bytes | None] | None:
+    async def add(self, additions: Sequence[KeyOperation], attempt: CommitAttempt) -> Sequence[bytes | None] | None:
         """Apply additions to different keys."""
         rows = await self._call(attempt, _ADD, arguments_of(additions))
         return rows[0][0] if rows else None
 
-    async def _call(self, attempt: Attempt, commit: _Commit, arguments: Sequence[Any], size: int = 0) -> _Rows | None:
+    async def _call(
+        self, attempt: CommitAttempt, commit: _Commit, arguments: Sequence[Any], size: int = 0
+    ) -> _Rows | None:
         """Commit a plan whose values have ``size`` bytes. Return None if it was abandoned or outrun."""
 
-        async def call(connection: Connection) -> _Rows | None:
+        async def call(connection: PostgresConnection) -> _Rows | None:
             if not attempt.begin():
                 return None
             if self._tables.can_share and size <= sharing.MAX_SHARED:
@@ -201,7 +205,7 @@ class PostgresDialect:
         return await self._connections.use(call)
 
     async def _share(
-        self, connection: Connection, attempt: Attempt, commit: _Commit, arguments: Sequence[Any]
+        self, connection: PostgresConnection, attempt: CommitAttempt, commit: _Commit, arguments: Sequence[Any]
     ) -> _Rows | None:
         """Commit a plan together with other processes, and return the rows that ``commit.plain`` would.
 

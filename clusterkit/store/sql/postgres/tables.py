@@ -45,7 +45,7 @@ from clusterkit.store.sql.records import MEMBER
 from clusterkit.store.sql.url import PostgresUrl
 
 if TYPE_CHECKING:
-    from clusterkit.store.sql.postgres.connections import Connection
+    from clusterkit.store.sql.postgres.connections import PostgresConnection
 
 logger = logging.getLogger("clusterkit.store")
 
@@ -111,7 +111,7 @@ _PLANNER = """
 SET enable_seqscan = off; SET enable_bitmapscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off;
 SET enable_material = off; SET jit = off; SET plan_cache_mode = force_generic_plan;
 """
-_WARNINGS = "SET client_min_messages = warning;"  # see `Connection.commit`
+_WARNINGS = "SET client_min_messages = warning;"  # see `PostgresConnection.commit`
 _CREATED_MEANWHILE = ("23505", "42P07")
 _NOT_ALLOWED = ("42501", "3F000")  # a privilege is missing, or the search path has no schema that exists
 _NOT_WRITABLE = ("25006", "42501", "53100", "P0001")  # read-only, without the privilege, full, or a trigger refuses
@@ -187,7 +187,7 @@ class Tables:
         self.lineage = ""
         """An id that is the same for all copies of the database."""
 
-    async def configure(self, connection: "Connection") -> None:
+    async def configure(self, connection: "PostgresConnection") -> None:
         """Set the planner options of a connection, and keep it to the schema of the tables.
 
         Behind a pooler nothing is set, because other programs would inherit it.
@@ -240,7 +240,7 @@ class Tables:
             is_foreign=not is_own and await _has_keys(raw, _USED_BY),
         )
 
-    async def prepare(self, connection: "Connection", *, creates: bool = True) -> None:
+    async def prepare(self, connection: "PostgresConnection", *, creates: bool = True) -> None:
         """Find the tables, or with ``creates`` make them. Raises `StoreError` and `ConfigError`."""
         named = self._url.schema
         if creates and not named:
@@ -425,7 +425,7 @@ class Tables:
             prefixes += f"{MEMBER}{self._ring}\0", f"{REGISTER}lock/{self._ring}/"
         return prefixes
 
-    async def check(self, connection: "Connection") -> None:
+    async def check(self, connection: "PostgresConnection") -> None:
         """Raise `StoreError` unless a connection leads to the tables that `prepare` found, or to a copy of them."""
         if self._id is None:
             return

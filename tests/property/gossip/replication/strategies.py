@@ -25,8 +25,8 @@ from clusterkit.gossip.protocol.messages import (
     Update,
     Urge,
 )
-from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp
-from clusterkit.gossip.replication.frames import Change, Clock, Delta, DeltaItem, Full
+from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
+from clusterkit.gossip.replication.frames import Clock, Delta, DeltaItem, EntryChange, Full
 
 U64 = (1 << 64) - 1
 MOST_TIME = (1 << 64) - (1 << 32)  # of a stamp that is taken from others
@@ -41,13 +41,15 @@ dots = st.builds(Dot, writers, from_one)
 stamps = st.builds(lambda time, writer: WriteStamp(time, *writer), times, writers)
 metas = st.sampled_from([b"", b"\x81\xa1k\x01", b"\xc1", b"\x01", b"\xc4"]) | st.binary(max_size=8)
 hosts = st.sampled_from(["10.0.0.1", "::1", "h"])
-entries = st.builds(Entry, incarnations, stamps, hosts, st.integers(1, 65_535), metas, stamps, st.integers(1, 1_000))
+entries = st.builds(
+    MemberEntry, incarnations, stamps, hosts, st.integers(1, 65_535), metas, stamps, st.integers(1, 1_000)
+)
 siblings = st.dictionaries(dots, entries, max_size=3)
 claims = st.builds(Claim, incarnations, numbers, st.sampled_from(Rank), st.booleans())
 counts = st.dictionaries(writers, from_one, max_size=4)
 by_name = st.dictionaries(names, incarnations, max_size=3)
 clocks = st.builds(Clock, counts, by_name)
-changes = st.builds(Change, dots, names, siblings, counts, numbers, numbers, st.none() | claims)
+changes = st.builds(EntryChange, dots, names, siblings, counts, numbers, numbers, st.none() | claims)
 items = st.builds(DeltaItem, names, siblings, counts, numbers, st.none() | claims)
 deltas = st.builds(Delta, clocks, clocks, st.lists(items, max_size=3).map(tuple))
 logs = st.dictionaries(writers, by_name.filter(bool), max_size=3)

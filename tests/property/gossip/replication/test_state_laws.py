@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clusterkit.gossip.replication.entry import Claim, Rank, Writer
-from clusterkit.gossip.replication.frames import Change, Delta, Full
+from clusterkit.gossip.replication.frames import Delta, EntryChange, Full
 from clusterkit.gossip.replication.packing import (
     pack_change,
     pack_claim,
@@ -34,7 +34,7 @@ numbers = st.integers(0, 3)
 steps = st.lists(st.tuples(numbers, numbers, st.integers(0, 7), st.sets(numbers)), max_size=30)
 
 
-def write(state: RingState, name: str, kind: int) -> Change | None:
+def write(state: RingState, name: str, kind: int) -> EntryChange | None:
     if kind == 0:
         state.forget_removals()
     elif kind == 1:

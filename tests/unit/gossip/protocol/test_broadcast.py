@@ -5,9 +5,9 @@ from dataclasses import replace
 from clusterkit.gossip.protocol.broadcast import Broadcast
 from clusterkit.gossip.protocol.messages import Accusation, Refusal
 from clusterkit.gossip.replication.entry import Claim, Dot, Rank, Writer
-from clusterkit.gossip.replication.frames import Change
+from clusterkit.gossip.replication.frames import EntryChange
 
-CHANGE = Change(Dot(Writer("a", 1), 1), "a", {}, {Writer("a", 1): 1}, 0, 0, None)
+CHANGE = EntryChange(Dot(Writer("a", 1), 1), "a", {}, {Writer("a", 1): 1}, 0, 0, None)
 CLAIM = Claim(7, 0, Rank.SUSPECT, True)
 
 

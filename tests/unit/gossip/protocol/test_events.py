@@ -16,7 +16,7 @@ def test_event_and_effect_unions_are_disjoint_and_have_no_duplicates() -> None:
 
 
 def test_events_compare_by_value_and_are_frozen() -> None:
-    begun = events.Started()
-    assert begun == events.Started(None, seeds=False)
+    begun = events.RingEntered()
+    assert begun == events.RingEntered(None, seeds=False)
     with pytest.raises(FrozenInstanceError):
         begun.seeds = True  # type: ignore[misc]

@@ -7,7 +7,7 @@ from clusterkit.gossip.members import State
 from clusterkit.gossip.protocol import upkeep
 from clusterkit.gossip.protocol.events import Insert, Leave, Remove, SetWeight, StartAgain
 from clusterkit.gossip.protocol.messages import FullState, ProbeAck, pack, unpack
-from clusterkit.gossip.replication.frames import Verdict
+from clusterkit.gossip.replication.frames import MembershipVerdict
 from tests.unit.gossip.memberships import START, WALL, Mesh, node_of
 
 KEPT = 3
@@ -92,7 +92,7 @@ def test_a_forgotten_member_that_still_runs_learns_that_it_was_removed() -> None
     cut_off_and_forget(mesh, "c")
     mesh.link("a", "c")
     mesh.wait(5)
-    assert mesh["c"].stopped is Verdict.REMOVED
+    assert mesh["c"].stopped is MembershipVerdict.REMOVED
     assert "c" not in remembered(mesh, "a")
 
     mesh.step("a", Insert(node_of("c"), None))
@@ -106,7 +106,7 @@ def test_the_old_members_of_another_ring_are_removed_at_a_merge_and_can_join_aga
     mesh.start("x", 11)
     mesh.link("x", "a")
     mesh.wait(5)
-    assert mesh["x"].stopped is Verdict.REMOVED
+    assert mesh["x"].stopped is MembershipVerdict.REMOVED
     mesh.kill("x")
     join(mesh, "x", NOW)
     mesh.wait(15)
@@ -126,7 +126,7 @@ def test_a_stale_peer_does_not_bring_a_forgotten_member_back() -> None:
     assert mesh.views("abd") == {name: dict.fromkeys("abd", State.ALIVE) for name in "abd"}
     assert mesh["a"].digests == mesh["b"].digests == mesh["d"].digests
     assert "Joined c" not in mesh.told("a") + mesh.told("b")
-    assert mesh["c"].stopped is Verdict.REMOVED
+    assert mesh["c"].stopped is MembershipVerdict.REMOVED
 
 
 @pytest.mark.parametrize("incarnation", [11, NOW], ids=["clock far behind", "right clock"])

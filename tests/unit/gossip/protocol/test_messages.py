@@ -30,16 +30,16 @@ from clusterkit.gossip.protocol.messages import (
     pack,
     unpack,
 )
-from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp
-from clusterkit.gossip.replication.frames import Change, Clock, Delta, DeltaItem, Full
+from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
+from clusterkit.gossip.replication.frames import Clock, Delta, DeltaItem, EntryChange, Full
 from clusterkit.values.payload import encode
 
 WRITER = Writer("a", 7)
 STAMP = WriteStamp(5, "a", 7)
-ENTRY = Entry(7, STAMP, "10.0.0.1", 7022, b"", STAMP, 1)
+ENTRY = MemberEntry(7, STAMP, "10.0.0.1", 7022, b"", STAMP, 1)
 SIBLINGS = {Dot(WRITER, 1): ENTRY}
 CLAIM = Claim(7, 1, Rank.SUSPECT, True)
-CHANGE = Change(Dot(WRITER, 1), "a", SIBLINGS, {WRITER: 1}, 3, 0, CLAIM)
+CHANGE = EntryChange(Dot(WRITER, 1), "a", SIBLINGS, {WRITER: 1}, 3, 0, CLAIM)
 CLOCK = Clock({WRITER: 3}, {"a": 7})
 FULL = Full(CLOCK, {"a": SIBLINGS}, {"b": 3}, {WRITER: {"a": 1}}, {WRITER: 1}, {"a": CLAIM})
 NODE = NodeId("a", "::1", 7022, 7)

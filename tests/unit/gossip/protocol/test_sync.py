@@ -7,9 +7,9 @@ import pytest
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.members import Member, State
 from clusterkit.gossip.protocol.messages import Claims, FullState, Pull, RingMessage, Update
-from clusterkit.gossip.protocol.sync import AntiEntropy, Peer, Peers, PullSchedule
+from clusterkit.gossip.protocol.sync import AntiEntropy, Peers, PeerState, PullSchedule
 from clusterkit.gossip.replication.entry import Claim, Rank, Writer
-from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Clock, Delta
+from clusterkit.gossip.replication.frames import ChangeOutcome, Clock, Delta, EntryChange
 from clusterkit.gossip.replication.state import RingState
 
 NOW = 100.0
@@ -21,7 +21,7 @@ class Side:
     def __init__(self, name: str) -> None:
         self.ring = RingState(Writer(name, 10))
         self.sent: list[RingMessage] = []
-        self.peers: Peers = {each: Peer() for each in "ab" if each != name}
+        self.peers: Peers = {each: PeerState() for each in "ab" if each != name}
         self.sync = AntiEntropy(self.ring, self.peers, lambda: 0.0, lambda _, message: self.sent.append(message))
         self.own = self.ring.announce("10.0.0.1", 7022, b"", 0.0)
         self.ring.merge_claim(name, Claim(10, 0, Rank.ALIVE, True))
@@ -137,7 +137,7 @@ def forged(side: Side, take: str) -> object:
     if take == "apply":
         return Delta(Clock({}, {}), top, ())
     own = side.own
-    return Change(own.dot._replace(n=1 << 60), own.name, own.siblings, own.context, 0, 0, None)
+    return EntryChange(own.dot._replace(n=1 << 60), own.name, own.siblings, own.context, 0, 0, None)
 
 
 @pytest.mark.parametrize("take", ["merge", "apply", "deliver"])
@@ -175,7 +175,7 @@ def test_live_members_disagree_until_they_report_equal_digests() -> None:
 
 
 def schedule_of_b_and_c() -> PullSchedule:
-    return PullSchedule({"b": Peer(), "c": Peer()})
+    return PullSchedule({"b": PeerState(), "c": PeerState()})
 
 
 def test_pull_is_due_after_a_short_time_without_changes() -> None:

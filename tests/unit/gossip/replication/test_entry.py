@@ -2,10 +2,10 @@
 
 from dataclasses import replace
 
-from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp, resolve
+from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp, resolve
 
 A, B = Writer("a", 7), Writer("b", 8)
-ENTRY = Entry(7, WriteStamp(5, *A), "10.0.0.1", 7022, b"", WriteStamp(5, *A), 1)
+ENTRY = MemberEntry(7, WriteStamp(5, *A), "10.0.0.1", 7022, b"", WriteStamp(5, *A), 1)
 
 
 def test_stamps_are_ordered_by_time_then_writer() -> None:

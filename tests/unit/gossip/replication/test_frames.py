@@ -1,6 +1,6 @@
 """Which events a clock covers, and the highest incarnation of a name in a received state."""
 
-from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp
+from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
 from clusterkit.gossip.replication.frames import Clock, Full, known_in
 
 A = Writer("a", 7)
@@ -20,7 +20,7 @@ def test_known_in_returns_zeros_for_an_empty_state() -> None:
 
 def test_known_in_returns_the_highest_incarnation_in_any_part_of_the_state() -> None:
     stamp = WriteStamp(1, *A)
-    entries = {"a": {Dot(A, 1): Entry(7, stamp, "h", 1, b"", stamp, 1)}}
+    entries = {"a": {Dot(A, 1): MemberEntry(7, stamp, "h", 1, b"", stamp, 1)}}
     fences, floors, counts, claims = {"a": 3}, {"a": 10}, {Writer("a", 8): 1}, {"a": Claim(12, 0, Rank.ALIVE, False)}
     assert known_in(Full(Clock({}, {}), {}, fences, {}, {}, {}), "a") == (3, 3)
     assert known_in(Full(Clock({}, {}), entries, fences, {}, {}, {}), "a") == (7, 3)

@@ -2,11 +2,11 @@
 
 from dataclasses import replace
 
-from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp
+from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
 from clusterkit.gossip.replication.map import STRANGERS, RingMap
 
 A = Writer("a", 7)
-ENTRY = Entry(7, WriteStamp(5, *A), "10.0.0.1", 7022, b"", WriteStamp(5, *A), 1)
+ENTRY = MemberEntry(7, WriteStamp(5, *A), "10.0.0.1", 7022, b"", WriteStamp(5, *A), 1)
 LATER = replace(ENTRY, incarnation=9, announced=WriteStamp(6, "a", 9))
 DOT, DOT2 = Dot(A, 1), Dot(Writer("a", 9), 1)
 ALIVE = Claim(7, 0, Rank.ALIVE, ready=True)

@@ -8,8 +8,8 @@ import msgpack
 import pytest
 
 from clusterkit.errors import UsageError
-from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp
-from clusterkit.gossip.replication.frames import Change, Clock, Delta, DeltaItem, Full
+from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
+from clusterkit.gossip.replication.frames import Clock, Delta, DeltaItem, EntryChange, Full
 from clusterkit.gossip.replication.packing import (
     encode_meta,
     pack_change,
@@ -27,10 +27,10 @@ from clusterkit.gossip.replication.state import RingState
 
 A, A2, B = Writer("a", 7), Writer("a", 9), Writer("b", 8)
 CLAIM = Claim(9, 3, Rank.DOWN, ready=True)
-ENTRY = Entry(9, WriteStamp(5, *A2), "::1", 7022, b"\x80", WriteStamp(6, "z", 1), 1_000)
+ENTRY = MemberEntry(9, WriteStamp(5, *A2), "::1", 7022, b"\x80", WriteStamp(6, "z", 1), 1_000)
 CLOCK = Clock({A: 3, A2: 1}, {"b": 8, "c": 2})
-CHANGE = Change(Dot(A2, 2), "c", {Dot(A2, 2): ENTRY, Dot(B, 1): ENTRY}, {A2: 2, B: 1, A: 3}, 5, 6, CLAIM)
-GONE = Change(Dot(A2, 2), "c", {}, {A2: 2}, 9, 0, None)
+CHANGE = EntryChange(Dot(A2, 2), "c", {Dot(A2, 2): ENTRY, Dot(B, 1): ENTRY}, {A2: 2, B: 1, A: 3}, 5, 6, CLAIM)
+GONE = EntryChange(Dot(A2, 2), "c", {}, {A2: 2}, 9, 0, None)
 ITEMS = (DeltaItem("c", {Dot(A2, 2): ENTRY}, {A2: 2}, 5, CLAIM), DeltaItem("d", {}, {A: 3}, 1, None))
 DELTA = Delta(CLOCK, Clock({A: 3, A2: 2}, {"b": 8, "c": 2}), ITEMS)
 FULL = Full(CLOCK, {"c": {Dot(A2, 1): ENTRY}}, {"d": 4}, {A: {"c": 2, "e": 3}, A2: {"c": 1}}, {A: 1}, {"c": CLAIM})

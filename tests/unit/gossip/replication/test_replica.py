@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 
 from clusterkit.clocks.hybrid import HybridClock, stamp_at
-from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, Writer, WriteStamp
-from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Delta, Full, Safeguards
-from clusterkit.gossip.replication.replica import PARKED, Parking, Replica
+from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
+from clusterkit.gossip.replication.frames import ChangeOutcome, Delta, EntryChange, Full, Safeguards
+from clusterkit.gossip.replication.replica import PARKED, Parking, RingReplica
 
 NOW = 1_700_000_000.0
 SAFE = Safeguards()
@@ -16,12 +16,12 @@ A, A2, B = Writer("a", 7), Writer("a", 9), Writer("b", 8)
 ALIVE = Claim(7, 0, Rank.ALIVE, ready=True)
 
 
-class RecordingReplica(Replica):
+class RecordingReplica(RingReplica):
     """Lists the changes that it has incorporated, in order."""
 
-    incorporated: tuple[Change, ...] = ()
+    incorporated: tuple[EntryChange, ...] = ()
 
-    def _incorporate(self, change: Change, wall: float) -> list[Change]:
+    def _incorporate(self, change: EntryChange, wall: float) -> list[EntryChange]:
         self.incorporated += (change,)
         return super()._incorporate(change, wall)
 
@@ -30,8 +30,8 @@ def replica(safeguards: Safeguards = SAFE) -> RecordingReplica:
     return RecordingReplica(HybridClock(), safeguards)
 
 
-def entry(incarnation: int = 7, time: int = 5, weight: int = 1, weighed: int = 5) -> Entry:
-    return Entry(
+def entry(incarnation: int = 7, time: int = 5, weight: int = 1, weighed: int = 5) -> MemberEntry:
+    return MemberEntry(
         incarnation,
         WriteStamp(time, "a", incarnation),
         "10.0.0.1",
@@ -42,21 +42,23 @@ def entry(incarnation: int = 7, time: int = 5, weight: int = 1, weighed: int = 5
     )
 
 
-def change(writer: Writer, n: int, name: str, incarnation: int = 7, after: dict[Writer, int] | None = None) -> Change:
+def change(
+    writer: Writer, n: int, name: str, incarnation: int = 7, after: dict[Writer, int] | None = None
+) -> EntryChange:
     """An event that gives a name an entry; an incarnation of 0 removes it."""
     siblings = {Dot(writer, n): entry(incarnation)} if incarnation else {}
-    return Change(Dot(writer, n), name, siblings, {**(after or {}), writer: n}, 0 if incarnation else 7, 0, None)
+    return EntryChange(Dot(writer, n), name, siblings, {**(after or {}), writer: n}, 0 if incarnation else 7, 0, None)
 
 
-def delivered(*changes: Change, safeguards: Safeguards = SAFE) -> Replica:
+def delivered(*changes: EntryChange, safeguards: Safeguards = SAFE) -> RingReplica:
     made = replica(safeguards)
     for each in changes:
         made.deliver(each, NOW)
     return made
 
 
-def same(one: Replica, two: Replica) -> bool:
-    def state(its: Replica) -> Full:
+def same(one: RingReplica, two: RingReplica) -> bool:
+    def state(its: RingReplica) -> Full:
         return replace(its.full(), log={}, forgotten={})
 
     return state(one) == state(two) and one.digest == two.digest
@@ -104,10 +106,10 @@ def test_change_is_applied_at_once_when_causal_wait_is_disabled() -> None:
 
 def test_change_replaces_only_the_siblings_that_its_context_covers() -> None:
     its = delivered(A1, B1, A_2)
-    other = Change(Dot(B, 2), "c", {Dot(B, 2): entry(1, 6)}, {B: 2}, 0, 0, None)
+    other = EntryChange(Dot(B, 2), "c", {Dot(B, 2): entry(1, 6)}, {B: 2}, 0, 0, None)
     its.deliver(other, NOW)
     assert its.map.siblings("c").keys() == {Dot(A, 2), Dot(B, 2)}
-    its.deliver(Change(Dot(B, 3), "c", {Dot(B, 3): entry(1, 7)}, {A: 2, B: 3}, 0, 0, None), NOW)
+    its.deliver(EntryChange(Dot(B, 3), "c", {Dot(B, 3): entry(1, 7)}, {A: 2, B: 3}, 0, 0, None), NOW)
     assert its.map.siblings("c").keys() == {Dot(B, 3)}
 
 
@@ -139,8 +141,8 @@ def test_known_returns_the_highest_incarnation_of_a_name() -> None:
 # -- retirement
 
 
-def retirement(known: dict[Writer, int]) -> Change:
-    return Change(Dot(A2, 1), "a", {Dot(A2, 1): entry(9)}, {**known, A2: 1}, 0, 9, None)
+def retirement(known: dict[Writer, int]) -> EntryChange:
+    return EntryChange(Dot(A2, 1), "a", {Dot(A2, 1): entry(9)}, {**known, A2: 1}, 0, 9, None)
 
 
 def test_retirement_waits_for_all_events_of_the_retired_incarnation() -> None:
@@ -257,14 +259,14 @@ def test_a_merge_makes_parked_changes_ready() -> None:
 
 def test_hybrid_clock_follows_received_stamps_up_to_a_minute_ahead() -> None:
     hlc = HybridClock()
-    its, near, far = Replica(hlc, Safeguards()), stamp_at(NOW + 30), stamp_at(NOW + 3600)
+    its, near, far = RingReplica(hlc, Safeguards()), stamp_at(NOW + 30), stamp_at(NOW + 3600)
     its.deliver(replace(A1, siblings={Dot(A, 1): entry(time=near, weighed=far)}), NOW)
     assert hlc.last == near
     assert its.skew == pytest.approx(3600)
 
 
-def empty_change(writer: Writer, n: int) -> Change:
-    return Change(Dot(writer, n), "a", {}, {writer: n}, 0, 0, None)
+def empty_change(writer: Writer, n: int) -> EntryChange:
+    return EntryChange(Dot(writer, n), "a", {}, {writer: n}, 0, 0, None)
 
 
 def test_parked_changes_are_taken_by_awaited_writer_in_parking_order() -> None:
@@ -301,11 +303,11 @@ def test_large_parked_changes_count_by_size_against_the_limit() -> None:
     parking = Parking()
     context = {Writer(f"x{number}", 1): 1 for number in range(30_000)}
     for n in (2, 3, 4):
-        parking.park(Change(Dot(A, n), "a", {}, context, 0, 0, None), A)
+        parking.park(EntryChange(Dot(A, n), "a", {}, context, 0, 0, None), A)
     assert [each.dot.n for each in parking.take(A)] == [3, 4]
     more = {Writer(f"x{number}", 1): 1 for number in range(70_000)}
     parking.park(empty_change(A, 2), A)
-    parking.park(Change(Dot(A, 5), "a", {}, more, 0, 0, None), A)
+    parking.park(EntryChange(Dot(A, 5), "a", {}, more, 0, 0, None), A)
     assert len(parking) == 0
     parking.park(empty_change(A, 2), A)
     assert parking.take_all() == [empty_change(A, 2)]
@@ -313,7 +315,7 @@ def test_large_parked_changes_count_by_size_against_the_limit() -> None:
 
 
 def test_a_replaced_change_is_not_kept_in_memory() -> None:
-    its, first = Replica(HybridClock(), SAFE), change(A, 1, "a")
+    its, first = RingReplica(HybridClock(), SAFE), change(A, 1, "a")
     references = sys.getrefcount(first)
     its.deliver(first, NOW)
     its.deliver(change(A, 2, "a"), NOW)

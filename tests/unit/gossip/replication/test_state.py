@@ -8,7 +8,15 @@ import pytest
 from clusterkit.clocks.hybrid import HybridClock, stamp_at
 from clusterkit.errors import UsageError
 from clusterkit.gossip.replication.entry import Claim, Dot, Rank, Writer, WriteStamp
-from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Clock, Delta, Full, Safeguards, Verdict
+from clusterkit.gossip.replication.frames import (
+    ChangeOutcome,
+    Clock,
+    Delta,
+    EntryChange,
+    Full,
+    MembershipVerdict,
+    Safeguards,
+)
 from clusterkit.gossip.replication.state import RingState
 
 NOW = 1_700_000_000.0
@@ -142,7 +150,7 @@ def test_leave_fences_the_incarnation_and_claims_left() -> None:
     change = state.leave()
     assert change.claim == Claim(7, 3, Rank.LEFT, ready=True)
     assert (change.fence, dict(change.siblings)) == (7, {})
-    assert state.verdict() is Verdict.REMOVED
+    assert state.verdict() is MembershipVerdict.REMOVED
     assert other.deliver(change, NOW) is ChangeOutcome.NEW
     assert other.names == ["b"]
     assert other.claim("a").rank is Rank.LEFT
@@ -172,16 +180,16 @@ def test_invalid_write_raises_usage_error(write: Callable[[RingState], object], 
 
 def test_process_is_unannounced_until_it_announces_itself() -> None:
     state = RingState(Writer("a", 7))
-    assert state.verdict() is Verdict.UNANNOUNCED
+    assert state.verdict() is MembershipVerdict.UNANNOUNCED
     state.announce("10.0.0.1", 7022, b"", NOW)
-    assert state.verdict() is Verdict.IN
+    assert state.verdict() is MembershipVerdict.IN
 
 
 def test_a_removed_process_writes_nothing() -> None:
     state, other = announced("a", 7), announced("b", 8)
     agree(state, other)
     state.deliver(other.remove("a"), NOW)
-    assert state.verdict() is Verdict.REMOVED
+    assert state.verdict() is MembershipVerdict.REMOVED
     with pytest.raises(UsageError, match="'a' was removed"):
         state.insert("c", "10.0.0.3", 7022, NOW)
     assert state.own_change() is None
@@ -190,7 +198,7 @@ def test_a_removed_process_writes_nothing() -> None:
 def test_superseded_process_cannot_write() -> None:
     state = announced("a", 7)
     state.merge(announced("a", 9).full(), NOW)
-    assert state.verdict() is Verdict.SUPERSEDED
+    assert state.verdict() is MembershipVerdict.SUPERSEDED
     with pytest.raises(UsageError, match="'a' was superseded"):
         state.leave()
 
@@ -203,7 +211,7 @@ def test_two_members_that_remove_each_other_both_stop() -> None:
     one.merge(two.full(), NOW)
     assert two.deliver(first, NOW) is ChangeOutcome.CLOSED
     two.merge(one.full(), NOW)
-    assert one.verdict() is two.verdict() is Verdict.REMOVED
+    assert one.verdict() is two.verdict() is MembershipVerdict.REMOVED
 
 
 def test_own_change_repeats_the_original_announcement() -> None:
@@ -314,16 +322,16 @@ def test_only_a_current_member_retires_incarnations_and_only_its_own() -> None:
     reports(a, b)
     a.merge(announced("a", 11).full(), NOW)
     assert a.retire() is None
-    assert a.verdict() is Verdict.SUPERSEDED
+    assert a.verdict() is MembershipVerdict.SUPERSEDED
     lonely = RingState(Writer("a", 12))
     lonely.merge(announced("a", 7).full(), NOW)
     assert lonely.retire() is None
-    assert lonely.verdict() is Verdict.UNANNOUNCED
+    assert lonely.verdict() is MembershipVerdict.UNANNOUNCED
 
 
 def test_without_the_reports_old_incarnations_retire_at_once() -> None:
     a, _ = two_members(Safeguards(full_reports=False))
-    assert isinstance(a.retire(), Change)
+    assert isinstance(a.retire(), EntryChange)
 
 
 # -- validating the state of peers

@@ -6,7 +6,7 @@ import pytest
 
 from clusterkit.jobs.model import transitions as t
 from clusterkit.jobs.model.backlog import lane_of
-from clusterkit.jobs.model.info import Tally, count_jobs, describe_job
+from clusterkit.jobs.model.info import JobGroupCount, count_jobs, describe_job
 from clusterkit.jobs.model.records import JobRecord, dump, load
 
 JOB = t.expiring(JobRecord("f", enqueued=1.0), 10.0)
@@ -36,7 +36,10 @@ def test_an_expired_job_is_shown_and_counted_apart_from_cancelled_ones():
     info, cancelled = describe_job("id", EXPIRED, 12.0), t.cancel(JOB, 5.0)
     assert (info.state, info.is_finished, info.expires_at) == ("expired", True, datetime.fromtimestamp(10, UTC))
     assert describe_job("id", cancelled, 12.0).state == "cancelled"
-    tally = [Tally("cancelled", "f", lane_of(EXPIRED), 2), Tally("cancelled", "f", lane_of(cancelled), 3)]
+    tally = [
+        JobGroupCount("cancelled", "f", lane_of(EXPIRED), 2),
+        JobGroupCount("cancelled", "f", lane_of(cancelled), 3),
+    ]
     [row] = count_jobs(tally, {}, (), 12.0)
     assert (row.expired, row.cancelled) == (2, 3)
 

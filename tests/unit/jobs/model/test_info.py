@@ -11,10 +11,10 @@ from clusterkit.jobs.model.cron_rules import Rule
 from clusterkit.jobs.model.history import NEVER
 from clusterkit.jobs.model.info import (
     JobCounts,
+    JobGroupCount,
     JobInfo,
     JobProgress,
     ScheduleInfo,
-    Tally,
     count_jobs,
     describe_job,
     describe_schedule,
@@ -82,12 +82,12 @@ def test_a_waiting_job_says_what_it_waits_for(fields, reason, awaited):
 def test_each_name_with_jobs_or_workers_or_a_pause_is_counted():
     workers = {"b/1": WorkerRecord({"f": "v1", "idle": "v1"}, {}), "a/1": WorkerRecord({"f": "v2"}, {})}
     tally = [
-        Tally("waiting", "f", "v1", 2, 3.0, "newer"),
-        Tally("waiting", "f", "v1 v2", 4, 1.0, "oldest"),
-        Tally("scheduled", "f", "v1 v2", 1),
-        Tally("done", "f", "", 7),
-        Tally("waiting", "orphan", "v1", 1, 6.0, "ahead"),
-        Tally("proposed", "hidden", "", 1),
+        JobGroupCount("waiting", "f", "v1", 2, 3.0, "newer"),
+        JobGroupCount("waiting", "f", "v1 v2", 4, 1.0, "oldest"),
+        JobGroupCount("scheduled", "f", "v1 v2", 1),
+        JobGroupCount("done", "f", "", 7),
+        JobGroupCount("waiting", "orphan", "v1", 1, 6.0, "ahead"),
+        JobGroupCount("proposed", "hidden", "", 1),
     ]
     empty = JobCounts("", 0, 0, 0, 0, 0, 0, [], None, 0.0)
     assert count_jobs(tally, workers, ["held"], 5.0) == [
@@ -140,5 +140,5 @@ def test_a_paused_schedule_has_its_arguments_and_options_but_no_next_time():
 
 
 def test_a_queue_is_unserved_only_while_jobs_wait_in_it():
-    tally = [Tally("waiting", "f", f"{QUEUE}mail\t", 1), Tally("waiting", "f", f"{QUEUE}empty\t", 0)]
+    tally = [JobGroupCount("waiting", "f", f"{QUEUE}mail\t", 1), JobGroupCount("waiting", "f", f"{QUEUE}empty\t", 0)]
     assert count_jobs(tally, {}, [], 5.0)[0].unserved == ["mail"]

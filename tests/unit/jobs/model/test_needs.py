@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from clusterkit.jobs.model import transitions
-from clusterkit.jobs.model.backlog import Backlog, Demand, Terms, lane_of, offer_of
+from clusterkit.jobs.model.backlog import Demand, JobBacklog, Terms, lane_of, offer_of
 from clusterkit.jobs.model.index_plan import Summary, offer_in, row_of
 from clusterkit.jobs.model.records import FEATURES, HISTORY, VALUES, JobRecord, dump, load
 
@@ -29,7 +29,7 @@ def test_needs_survive_a_retry_and_can_be_withdrawn():
     ("features", "expected"), [("", "a"), (VALUES, "a"), (FEATURES, "ab"), (f"+x {HISTORY}", "abc")]
 )
 def test_a_worker_gets_the_jobs_whose_needs_it_meets(features, expected):
-    backlog, demand = Backlog(), Demand("w", {"f": Terms("v1", features=features)})
+    backlog, demand = JobBacklog(), Demand("w", {"f": Terms("v1", features=features)})
     for job_id, record in {"c": transitions.require(NEEDY, "+x"), "b": NEEDY, "a": JobRecord("f")}.items():
         backlog.put(offer_of(job_id, "1", record), 5.0)
     offers = iter(lambda: backlog.take(demand, 5.0, 0.0, lambda *_: False), None)

@@ -4,9 +4,9 @@ import pytest
 
 from clusterkit import ConfigError
 from clusterkit.jobs.model import transitions
-from clusterkit.jobs.model.backlog import Backlog, Demand, Terms, lane_of, offer_of
+from clusterkit.jobs.model.backlog import Demand, JobBacklog, Terms, lane_of, offer_of
 from clusterkit.jobs.model.index_plan import offer_in, row_of
-from clusterkit.jobs.model.info import Tally, count_jobs, describe_job
+from clusterkit.jobs.model.info import JobGroupCount, count_jobs, describe_job
 from clusterkit.jobs.model.queues import UNSTATED, check_queue, check_queues, in_queue, selection_of
 from clusterkit.jobs.model.records import FEATURES, JobRecord, WorkerRecord, dump, dump_worker, load, load_worker
 
@@ -54,7 +54,10 @@ def test_names_are_checked():
 )
 def test_a_worker_gets_the_jobs_of_its_queues(queues, features, expected):
     selection = queues and selection_of(frozenset(queues), "mail")
-    backlog, demand = Backlog(), Demand("w", {"send": Terms("v1", features=features, selection=selection)}, True, False)
+    backlog, demand = (
+        JobBacklog(),
+        Demand("w", {"send": Terms("v1", features=features, selection=selection)}, True, False),
+    )
     for job_id, record in {"a": JobRecord("send"), "b": MAIL, "c": in_queue(MAIL, "linked")}.items():
         backlog.put(offer_of(job_id, "1", record), 5.0)
     offers = iter(lambda: backlog.take(demand, 5.0, 0.0, lambda *_: False), None)
@@ -67,10 +70,10 @@ def test_counts_consider_only_the_workers_of_each_queue():
         for member, version, queue in (("a", "v1", "mail"), ("b", "v2", "idle"))
     }
     tally = [
-        Tally("waiting", "send", lane_of(MAIL._replace(avoid="v1")), 2),
-        Tally("waiting", "send", lane_of(in_queue(MAIL, "bulk")), 3),
-        Tally("failed", "send", lane_of(in_queue(MAIL, "idle")), 4),
-        Tally("waiting", "send", "", 5),
+        JobGroupCount("waiting", "send", lane_of(MAIL._replace(avoid="v1")), 2),
+        JobGroupCount("waiting", "send", lane_of(in_queue(MAIL, "bulk")), 3),
+        JobGroupCount("failed", "send", lane_of(in_queue(MAIL, "idle")), 4),
+        JobGroupCount("waiting", "send", "", 5),
     ]
     [row] = count_jobs(tally, workers, (), 0.0)
     assert (row.workers, row.unfit, row.unserved) == (["a"], 2, ["bulk", "default"])

@@ -4,12 +4,12 @@ from random import Random
 
 import pytest
 
-from clusterkit.keyed.model.backlog import LONGEST_SLOT, Backlog
+from clusterkit.keyed.model.backlog import LONGEST_SLOT, AlarmBacklog
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_the_oldest_key_gets_the_next_free_slot(seed):
-    rng, backlog, waiting, slots = Random(seed), Backlog(limit=3), {}, {}
+    rng, backlog, waiting, slots = Random(seed), AlarmBacklog(limit=3), {}, {}
     for now in range(2_000):
         key, action = rng.choice("abcdefgh"), rng.choice(["add", "add", "take", "take", "remove", "run"])
         if action == "take":

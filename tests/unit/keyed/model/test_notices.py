@@ -10,8 +10,8 @@ from clusterkit.keyed.model.notices import (
     LONGEST_WRITE,
     NO_NOTICES,
     RECORDED,
+    AlarmNotice,
     Coverage,
-    Notice,
     NoticePlan,
     notice_name,
     notice_time,
@@ -31,8 +31,8 @@ def at(*times):
 
 @pytest.mark.stored
 def test_format_1_is_read_and_written():
-    notice = Notice("ada", 1_800_000_000, "17", 1.7e9)
-    assert Notice.unpack(NAME_1, msgpack.unpackb(NOTICE_1)) == notice
+    notice = AlarmNotice("ada", 1_800_000_000, "17", 1.7e9)
+    assert AlarmNotice.unpack(NAME_1, msgpack.unpackb(NOTICE_1)) == notice
     assert (notice.name, msgpack.packb(notice.pack())) == (NAME_1, NOTICE_1)
     coverage = Coverage(b"era", b"round", frozenset({"clusterkit.store/7"}), 1.7e9, "bob")
     assert (Coverage.unpack(msgpack.unpackb(COVERAGE_1)), msgpack.packb(coverage.pack())) == (coverage, COVERAGE_1)
@@ -42,8 +42,8 @@ def test_format_1_is_read_and_written():
 
 @pytest.mark.parametrize("value", [None, "text", [2, "ada", None, 0.0], [1, "ada"]])
 def test_other_values_are_neither_notices_nor_a_coverage(value):
-    assert (Notice.unpack(NAME_1, value), Coverage.unpack(value)) == (None, None)
-    assert Notice.unpack("at/soon/ada", [1, "ada", None, 0.0]) is None
+    assert (AlarmNotice.unpack(NAME_1, value), Coverage.unpack(value)) == (None, None)
+    assert AlarmNotice.unpack("at/soon/ada", [1, "ada", None, 0.0]) is None
 
 
 def test_names_are_in_the_order_of_time_and_fit_any_key():
@@ -93,7 +93,7 @@ def test_a_notice_is_never_too_late_wherever_a_write_stops(seed):
 
 
 def test_a_notice_is_pending_until_its_write_has_happened_or_cannot_happen():
-    announced, moved = Notice("ada", 5, "v1", 1_000.0), Notice("ada", 5, None, 1_000.0)
+    announced, moved = AlarmNotice("ada", 5, "v1", 1_000.0), AlarmNotice("ada", 5, None, 1_000.0)
     assert [announced.is_pending(version, 1_001.0) for version in ("v1", "v2")] == [True, False]
     assert [moved.is_pending(version, 1_001.0) for version in ("v1", "v2")] == [True, True]
     assert not any(moved.is_pending("v1", 1_000.0 + shift) for shift in (LONGEST_WRITE, -LONGEST_WRITE))

@@ -3,7 +3,7 @@
 import pytest
 
 from clusterkit.store.protocol.entries import Term
-from clusterkit.store.protocol.events import Campaign, Conflicted, Forced, Invite, Seed
+from clusterkit.store.protocol.events import Campaign, Conflicted, Forced, InviteReplicas, PartitionSeed
 from clusterkit.store.protocol.messages import Download, Prepare
 from clusterkit.store.protocol.operations import KeyOperation
 from clusterkit.store.protocol.placement import CATALOG, View
@@ -29,7 +29,7 @@ def two_rings(first, second, part=PART):
         for member in ring:
             cluster.act(member, "see", Belief(ring))
         record = cluster.replica(ring[0], part).status._replace(term=Term(0, "", ring[0]), sets=(ring[:3],))
-        cluster.step(ring[0], Campaign({part: Seed([record], may_create=True)}, "token"))
+        cluster.step(ring[0], Campaign({part: PartitionSeed([record], may_create=True)}, "token"))
         cluster.run(1.0)
         cluster.submit(ring[0], *(KeyOperation("put", part, key, value) for key in ("both", ring[0])))
         cluster.run(1.0)
@@ -189,7 +189,7 @@ def test_a_quorum_of_one_branch_does_not_begin_a_term_of_another(cluster):
     cluster.stop(E, F)
     cluster.start(A, B, D)
     cluster.replica(B).promise(20, B)
-    cluster.step(B, Campaign({PART: Seed([record])}, "token"))
+    cluster.step(B, Campaign({PART: PartitionSeed([record])}, "token"))
     cluster.settle()
     assert cluster.replica(B).term.number > 20
     assert cluster.replica(B).term.branch != cluster.replica(E).term.branch  # D alone is no quorum of that one
@@ -211,7 +211,7 @@ def test_a_leader_merges_a_branch_to_which_it_is_invited():
     cluster.act(D, "see", cluster.belief)
     cluster.run(1.0)
     assert A not in cluster.values(D)
-    cluster.step(D, Invite(PART, [A]))
+    cluster.step(D, InviteReplicas(PART, [A]))
     cluster.run(1.0)
     assert cluster.values(D)[A] == b"2"
 

@@ -1,14 +1,14 @@
 """Which peers a member works with when its ring has several stores."""
 
-from clusterkit.store.protocol.foreign import Claim, Screening, screen
+from clusterkit.store.protocol.foreign import Screening, StoreClaim, screen
 
 
 def claim(name, stores, voters, stamp=1):
-    return Claim(name, frozenset(stores.split()), stamp, list(voters))
+    return StoreClaim(name, frozenset(stores.split()), stamp, list(voters))
 
 
 A, B, X, Y = claim("a", "new", "ab"), claim("b", "new", "ab"), claim("x", "old", "xyz"), claim("y", "old", "xyz")
-NEWCOMER = Claim("n")
+NEWCOMER = StoreClaim("n")
 
 
 def test_store_without_a_quorum_is_isolated_by_all_members():

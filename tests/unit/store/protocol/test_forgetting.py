@@ -6,7 +6,7 @@ from clusterkit import VectorClock
 from clusterkit.store.protocol.entries import NO_CLOCK, LogPosition, StoreEntry, Term
 from clusterkit.store.protocol.history import MAX_BRANCHES, trimmed
 from clusterkit.store.protocol.replica import Replica, ReplicaStatus
-from clusterkit.store.protocol.tally import Tally
+from clusterkit.store.protocol.tally import VoteTally
 
 
 def test_an_old_branch_stays_only_if_it_has_a_value_or_was_just_merged():
@@ -19,5 +19,5 @@ def test_an_old_branch_stays_only_if_it_has_a_value_or_was_just_merged():
 def test_a_partition_whose_voters_all_lack_its_data_continues_without_them():
     voters, term = ("a/d1", "b/d2"), Term(1, "a/d1", "first")
     record = ReplicaStatus(term, LogPosition(term, 5), (voters,), NO_CLOCK).tombstone()
-    tally = Tally(dict.fromkeys(voters, Replica().status), [record])
+    tally = VoteTally(dict.fromkeys(voters, Replica().status), [record])
     assert tally.lost(SimpleNamespace(is_lost=lambda _: False)) == voters

@@ -3,7 +3,7 @@
 import pytest
 
 from clusterkit.errors import UsageError
-from clusterkit.store.protocol.events import CatalogChanged, Departed, Discovered, Forget, Invite
+from clusterkit.store.protocol.events import CatalogChanged, Departed, Discovered, Forget, InviteReplicas
 from clusterkit.store.protocol.messages import Peek, ReadStatus, Survey
 from clusterkit.store.protocol.placement import CATALOG
 from clusterkit.store.protocol.records import unpack_entry
@@ -39,7 +39,7 @@ def test_an_unknown_request_is_refused_by_name():
 
 
 def test_a_member_without_replicas_has_no_leader_and_no_timer(cluster):
-    cluster.step(D, Invite(PART, [B]))
+    cluster.step(D, InviteReplicas(PART, [B]))
     cluster.run()
     assert (cluster.machine(D).leader_of(PART), cluster.machine(D).next_deadline) == ("", float("inf"))
 

@@ -3,7 +3,7 @@
 import pytest
 
 from clusterkit.store.protocol.catalog import first_record
-from clusterkit.store.protocol.events import Campaign, Campaigned, Seed
+from clusterkit.store.protocol.events import Campaign, Campaigned, PartitionSeed
 from clusterkit.store.protocol.messages import Prepare
 from clusterkit.store.protocol.placement import CATALOG, MAX_COPIES
 from tests.unit.store.protocol.cluster import PART, A, B, C, Cluster
@@ -45,7 +45,7 @@ def test_catalog_candidate_gets_more_time_in_a_large_ring(part, seconds):
 
 def test_few_members_act_while_the_creation_of_a_large_catalog_is_slow():
     cluster = Cluster(*MANY)
-    seed = Seed([first_record("", ())._replace(sets=(MANY[:3], MANY))], may_create=True)
+    seed = PartitionSeed([first_record("", ())._replace(sets=(MANY[:3], MANY))], may_create=True)
     cluster.is_held = lambda pending: pending.kind == "reply" and pending.method == "adopt"
     cluster.step(MANY[0], Campaign({CATALOG: seed}, "token"))
     cluster.run(4.5)

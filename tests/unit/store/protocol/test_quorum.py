@@ -8,7 +8,7 @@ from clusterkit.store.protocol.entries import LogPosition, Term
 from clusterkit.store.protocol.history import History, clock_at
 from clusterkit.store.protocol.quorum import has_all_survivors, has_quorum, name_of
 from clusterkit.store.protocol.replica import Replica, ReplicaStatus
-from clusterkit.store.protocol.tally import Tally
+from clusterkit.store.protocol.tally import VoteTally
 from tests.unit.store.protocol.cluster import A, B, Belief, C, D, E
 
 FIVE = (A, B, C, D, E)
@@ -50,28 +50,28 @@ def test_a_replica_has_the_name_of_its_member():
 
 
 def test_the_source_of_each_branch_has_the_latest_term_and_then_the_latest_change():
-    tally = Tally({A: status(2, 5), B: status(2, 7), C: status(1, 9), D: status(3, 1, branch="other"), E: NEW}, [])
+    tally = VoteTally({A: status(2, 5), B: status(2, 7), C: status(1, 9), D: status(3, 1, branch="other"), E: NEW}, [])
     assert list(tally.sources) == [B, D]
 
 
 def test_a_branch_that_another_has_continued_is_neither_read_nor_a_quorum():
     old = status(1, 5)
-    tally = Tally({A: old, B: old, D: status(2, 9, (D, E), "next", old.history)}, [])
+    tally = VoteTally({A: old, B: old, D: status(2, 9, (D, E), "next", old.history)}, [])
     assert (list(tally.sources), tally.quorate, tally.missing()) == ([D], [], [E])
 
 
 def test_a_tombstone_or_a_record_adds_its_configuration_but_no_data():
     later = status(1, 9, (C, D, E)).tombstone()
-    for tally in (Tally({A: status(1, 5), B: later}, []), Tally({A: status(1, 5), B: NEW}, [later])):
+    for tally in (VoteTally({A: status(1, 5), B: later}, []), VoteTally({A: status(1, 5), B: NEW}, [later])):
         assert (list(tally.sources), tally.sets, tally.quorate) == ([A], ((A, B, C), (C, D, E)), [])
 
 
 def test_a_partition_is_blocked_without_a_quorum_that_has_its_data():
     view, record = Belief(FIVE, down=(B, C)).view(A), first_record("first", (A, B, C))
-    assert Tally({A: status(1, 5)}, []).is_blocked(view)
-    assert not Tally({A: status(1, 5), B: NEW}, []).is_blocked(view)
-    assert Tally({}, [record]).is_blocked(view)
-    assert not Tally({}, [record]).is_blocked(Belief(FIVE).view(A))
+    assert VoteTally({A: status(1, 5)}, []).is_blocked(view)
+    assert not VoteTally({A: status(1, 5), B: NEW}, []).is_blocked(view)
+    assert VoteTally({}, [record]).is_blocked(view)
+    assert not VoteTally({}, [record]).is_blocked(Belief(FIVE).view(A))
 
 
 def test_a_history_compares_terms_before_stamps():

@@ -7,7 +7,7 @@ import pytest
 from clusterkit.errors import StoreError
 from clusterkit.runtime import Tasks
 from clusterkit.store.protocol.operations import KeyOperation
-from clusterkit.store.sql.lane import Lane
+from clusterkit.store.sql.lane import DatabaseLane
 
 
 @pytest.mark.parametrize(
@@ -18,7 +18,7 @@ async def test_each_operation_of_a_failed_batch_gets_an_error_with_the_cause(cau
         raise cause
 
     tasks = Tasks("test")
-    lane = Lane(run, str, tasks, 60)
+    lane = DatabaseLane(run, str, tasks, 60)
     futures = [lane.add(KeyOperation("get", 0, key), 60) for key in ("ada", "bob")]
     errors = await asyncio.gather(*futures, return_exceptions=True)
     await tasks.aclose()
