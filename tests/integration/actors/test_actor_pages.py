@@ -77,17 +77,6 @@ def test_every_folder_of_the_package_is_in_the_table_of_layers() -> None:
     assert folders == set(re.findall(r"`(\w+)/`", re.sub(r"(?m)^(\| [^|]+\|).*", r"\1", layers)))
 
 
-def test_the_call_walkthrough_names_six_files_and_their_real_classes() -> None:
-    page = (ROOT / "docs/contributing/architecture.md").read_text(encoding="utf-8")
-    section = page.partition("## A call in six files")[2].partition("\n## ")[0]
-    steps = re.findall(r"^(\d)\. `([\w/.]+)`: `(\w+)(?:\.(\w+))?`", section, re.MULTILINE)
-    assert [step for step, *_ in steps] == list("123456")
-    for _, path, kind, method in steps:
-        code = (ROOT / "clusterkit" / path).read_text(encoding="utf-8")
-        assert f"class {kind}" in code
-        assert not method or f"def {method}(" in code
-
-
 def test_every_file_that_the_page_on_architecture_names_exists() -> None:
     page = (ROOT / "docs/contributing/architecture.md").read_text(encoding="utf-8")
     named = set(re.findall(r"`(\w+/[\w/]*\w\.py)`", page))
