@@ -464,7 +464,7 @@ def blocking_remote_start(node: sync.Node) -> None:
 def errors_show_the_types_of_their_attributes(conflict: Conflict, error: CallError) -> None:
     assert_type(conflict.current.version, str | Any)
     assert_type(conflict.current.exists, bool | Any)
-    assert_type(error.node, NodeId | object)
+    assert_type(error.node, object)
     if isinstance(error.node, NodeId):
         assert_type(error.node.name, str)
     print(error.node.name)  # type: ignore[attr-defined]  # pyright: ignore  # a node that may be None

@@ -13,6 +13,7 @@ from traceback import format_exception
 
 from clusterkit.contrib.celery.retrying import Retry
 from clusterkit.contrib.celery.values import tag, untag
+from clusterkit.core.stored_names import present_module
 from clusterkit.errors import JobFailed
 
 _PREFIX = "For AsyncResult.get: "
@@ -68,7 +69,7 @@ def original_of(failure: JobFailed) -> Exception:
     if note.startswith(_PREFIX):
         with suppress(Exception):  # its module is not imported, or its class takes other arguments
             module, name, arguments = note.removeprefix(_PREFIX).split(" ", 2)
-            kind = reduce(getattr, name.split("."), sys.modules[module])
+            kind = reduce(getattr, name.split("."), sys.modules[present_module(module, name)])
             is_own_note = failure.error.partition(":")[0] in (name, Retry.__name__)
             if isinstance(kind, type) and issubclass(kind, Exception) and is_own_note:
                 error: Exception = kind(*map(untag, json.loads(arguments)))

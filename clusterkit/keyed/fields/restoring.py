@@ -54,7 +54,7 @@ def checksums_of(fields: Mapping[str, StateField]) -> tuple[dict[str, int], dict
     for name, field in fields.items():
         if (definitions := definitions_checksum(field.hint)) is not None:
             types[_DEFINITIONS + name] = definitions
-        types |= {f"{_MODULE}{kind.__module__}": 0 for kind in named_types(field.hint)}
+        types |= {f"{_MODULE}{as_in_checksums(kind.__module__)}": 0 for kind in named_types(field.hint)}
     return types, shape
 
 
