@@ -5,6 +5,8 @@ with a state directory therefore keeps a locked file ``site-...`` in the group's
 `Site` in JSON.
 
 `SiteFile.enter` and `SiteFile.restore` block while another process has the folder's lock.
+
+A node that is admitted although only one of the two directories had a store logs a warning.
 """
 
 import json

@@ -17,6 +17,24 @@ The file is locked from `StateFile.open` to `StateFile.close`, and counts as clo
 
 All functions block, for a millisecond or for as long as the disk takes to sync. Any thread may call them, one at a
 time.
+
+A state directory has these files, besides their journals:
+
+- ``clusterkit.sqlite`` is the file of this module. It also has the node's weight when it last left. It has format 1 and
+  mode 0600, and holds no secrets.
+- ``store.sqlite`` has the node's replicas, if the cluster uses a store. The folder ``former`` has that file from a ring
+  that the node has left for one with another id.
+- ``locks-voter.sqlite`` has the votes of a voter.
+- ``locks.txt`` says which file of locks the node has used on a single machine. Its one line has that file's identity, a
+  space, and its highest version when the line was written, as in ``3f9c0a17d2b45e68 1000042``. Further fields are
+  ignored. It is deleted when the locks have moved to voters or etcd.
+- ``locks-backend.txt`` says where the node has last kept its locks: ``voters``, ``an etcd`` or ``a database``. It is
+  missing or empty for the machine's file.
+- ``locks-finished.sqlite`` is a copy of the finished jobs of ``once`` in the machine's file, from which they are
+  restored if that is lost. It has format 1.
+- ``database.txt`` says which database the node has used, if any.
+- ``clusterkit.group`` and ``clusterkit.workers`` say how the workers of a group take turns, and ``store.left`` how the
+  node last left its store. These three need no backup.
 """
 
 import hashlib
