@@ -122,6 +122,9 @@ class Storage(_StorageBase, storage.Storage, storage.MovingWindowSupport, storag
     """The blocking storage for rate limits, with a URI such as ``clusterkit://shop``.
 
     It takes the settings of a `Node`, and ``store`` ("limits"), ``disposable``, ``max_size``, ``fsync`` and ``role``.
+
+    A moving window with more than 3,600 hits merges neighbouring ones, which then leave the window up to 1/1,800 of its
+    length late.
     """
 
     STORAGE_SCHEME = ["clusterkit"]  # noqa: RUF012 - as the base class declares it
