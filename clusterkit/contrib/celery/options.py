@@ -49,6 +49,9 @@ def configure(**given: Unpack[Settings]) -> None:
     - ``task_eager_propagates``: the default of ``throw`` in `Task.apply`.
 
     Raises `ConfigError`.
+
+    With ``task_always_eager``, tasks bypass the test runner and its queue, and ``AsyncResult(id)`` finds neither their
+    results nor their progress. Schedules still need a worker.
     """
     _configured.update(_checked(given))
 

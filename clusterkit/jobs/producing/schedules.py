@@ -67,6 +67,9 @@ class ScheduleMethods:
         ``job`` is a function or its name. The options are those of `clusterkit.jobs.Jobs.cron`, and ``priority`` and
         ``paused``. Saving the same again changes nothing, and a paused schedule stays so unless ``paused`` is given.
         Raises `ConfigError`, `TypeError` for arguments that do not fit, and `MessageTooLarge`.
+
+        A schedule that is saved with only the name of its job, as on the command line, has priority 0 unless you give
+        one.
         """
         check_call((), {}, options, [*SavedOptions.__annotations__])
         declaration = _declare(self._type_of(job), name, expression, options)
