@@ -88,7 +88,8 @@ def test_the_menu_has_one_reference() -> None:
 
 
 def test_the_menu_keeps_the_guides_to_actors_together() -> None:
-    assert sections_of_the_menu()["The core"][:4] == ["Actors", "Actors by key", "Streamed replies", "Stopping"]
+    together = ["Actors", "Supervision", "Actors by key", "Streamed replies", "Stopping"]
+    assert sections_of_the_menu()["The core"][:5] == together
 
 
 def test_links_are_rewritten_to_the_paths_of_the_site() -> None:

@@ -24,7 +24,7 @@ ROOT = Path(__file__).parents[2]
 HUNG = 1800.0  # seconds: the first run has no caches, and other tests run beside it
 CASES = (ROOT / "tests" / "static" / "typing_cases.py").read_text()
 TOOLS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]
-TYPED = ("README", "actors", "actors-by-key", "types", "deployment")
+TYPED = ("README", "actors", "supervision", "actors-by-key", "types", "deployment")
 IGNORES = re.compile(r"# type: ignore\[[a-z-]+\]  # pyright: ignore  ")
 SEVEN = {
     "wrong argument type",

@@ -126,6 +126,7 @@ GUIDES = [
     *("stopping", "actors", "actors-by-key", "locks", "web", "deployment", "membership", "cache", "registry"),
     *("testing", "telemetry", "scheduler", "portal", "types", "hash-ring", "clocks"),
     *("settings", "backup", "sync", "topics", "store", "jobs", "recipes", "celery", "shards"),
+    *("supervision", "pools", "changing-classes"),
 ]
 
 
