@@ -10,6 +10,7 @@ from typing import Any
 
 from clusterkit import (
     CallError,
+    ClusterClient,
     ClusterError,
     DottedVersionVectorSet,
     EmptyRing,
@@ -30,7 +31,7 @@ class NotOwner(ClusterError):
     """The sender and the receiver disagree about a key's owner, because one has not heard of a change yet."""
 
 
-def shard_on(node: Node, owner: NodeId) -> Ref["Shard"]:
+def shard_on(node: Node | ClusterClient, owner: NodeId) -> Ref["Shard"]:
     return node.ref(Shard, "shard", on=owner)
 
 
@@ -133,10 +134,10 @@ class Shard(GenServer):
 
 
 class Table:
-    """The client. Its node is any member of the ring; one without a shard is opened with ready=False."""
+    """Reads and writes rows through a client from `connect`, which is no member and so owns no keys."""
 
-    def __init__(self, node: Node) -> None:
-        self.node = node
+    def __init__(self, client: ClusterClient) -> None:
+        self.client = client
 
     async def get(self, key: str) -> Row:
         row: Row = await self.ask_owner(Shard.get, key)
@@ -151,7 +152,8 @@ class Table:
             while True:
                 try:
                     with suppress(NotOwner, EmptyRing):
-                        return await shard_on(self.node, self.node.ring.find(key, alive=True)).call(method, key, *args)
+                        owner = await self.client.ring.find(key, alive=True)
+                        return await shard_on(self.client, owner).call(method, key, *args)
                 except CallError as error:
                     if error.executed != "no":
                         raise

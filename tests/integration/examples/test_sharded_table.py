@@ -6,15 +6,14 @@ import random
 import signal
 import subprocess
 import sys
-from functools import partial
 from pathlib import Path
 
 import pytest
 
-from clusterkit import Config, Node, Timers
+from clusterkit import Config, HashRing, Timers, connect
 from clusterkit.testing import SimCluster, simulate
+from clusterkit.testing.sim_cluster import COOKIE
 from examples.sharded_table.table import Shard, Table, shard_on
-from tests.conftest import COOKIE
 from tests.support import forked
 
 ROOT = Path(__file__).parents[3]
@@ -33,8 +32,8 @@ def test_the_demo_moves_its_rows_at_each_change(tmp_path):
 class Load:
     """Writers that each own some keys, count their values up, and check every read against their last write."""
 
-    def __init__(self, node, rows):
-        self.node, self.table = node, Table(node)
+    def __init__(self, client, rows):
+        self.client, self.table = client, Table(client)
         self.written = {f"row:{number}": 0 for number in range(rows)}
         self.shares = [list(self.written)[at::WRITERS] for at in range(WRITERS)]
         self.requests = 0
@@ -65,22 +64,23 @@ class Load:
             self.requests += 2
             await asyncio.sleep(0.002)
 
-    async def counts(self, names):
-        nodes = [self.node.ring.get(name) for name in names]
-        return [await shard_on(self.node, node).with_(timeout=60).call(Shard.count) for node in nodes]
+    async def counts(self, nodes):
+        return [await shard_on(self.client, node).with_(timeout=60).call(Shard.count) for node in nodes]
 
     async def until_balanced(self, names):
         """Wait until each of these nodes has exactly the rows that it owns."""
-        while {node.name for node in self.node.ring.snapshot(alive=True).nodes} != set(names):
+        nodes = ()
+        while {node.name for node in nodes} != set(names):
             await asyncio.sleep(0.05)
-        ring = self.node.ring.snapshot(alive=True)
+            nodes = await self.client.ring.range("any key", 10, alive=True)
+        ring = HashRing(nodes)
         owners = [ring.find(key).name for key in self.written]
-        while await self.counts(names) != [owners.count(name) for name in names]:
+        while await self.counts(nodes) != [owners.count(node.name) for node in nodes]:
             await asyncio.sleep(0.1)
 
     async def through_a_deploy(self, start, stop):
-        """Grow from three nodes to five, restart each, and shrink to two."""
-        for name in "abc":
+        """Grow from the running node a to three and then five nodes, restart each, and shrink to two."""
+        for name in "bc":
             await start(name)
         await self.fill()
         await self.until_balanced("abc")
@@ -104,14 +104,15 @@ class Load:
 @pytest.mark.parametrize("seed", range(2))
 def test_a_simulated_deploy_loses_no_write(seed):
     async def app(node):
-        if node.id.name == "client":
-            node.ring.set_ready(False)
-        else:
-            await node.start(Shard(), name="shard")
+        await node.start(Shard(), name="shard")
 
     async def main():
-        async with SimCluster(["client"], app=app, ring="table") as sim, asyncio.timeout(600):
-            await Load(sim["client"], 400).through_a_deploy(sim.start, sim.stop)
+        async with (
+            SimCluster(["a"], app=app, ring="table") as sim,
+            connect(sim.address("a"), cookie=COOKIE, network=sim.world.network("client")) as client,
+            asyncio.timeout(600),
+        ):
+            await Load(client, 400).through_a_deploy(sim.start, sim.stop)
 
     simulate(main, seed=seed)
 
@@ -119,31 +120,32 @@ def test_a_simulated_deploy_loses_no_write(seed):
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 async def test_100_000_rows_on_real_processes_survive_a_deploy_under_load(tmp_path):
-    processes = {}
+    processes, addresses = {}, {}
     # The tests that run next to this one take most of the machine.
     settings = {"CLUSTERKIT_COOKIE": COOKIE, "CLUSTERKIT_DRAIN_TIMEOUT": "120", "CLUSTERKIT_CALL_TIMEOUT": "60"}
 
-    async def start(name, seed):
-        command = (sys.executable, "-m", "examples.sharded_table.server", f"{name}@127.0.0.1:0", seed)
+    async def start(name):
+        command = (sys.executable, "-m", "examples.sharded_table.server", f"{name}@127.0.0.1:0", *addresses.values())
         with (tmp_path / f"{name}.log").open("a") as log:
             options = {"cwd": ROOT, "env": os.environ | settings, "stdout": subprocess.PIPE, "stderr": log}
             processes[name] = await forked.start(*command, **options)
-        assert await processes[name].stdout.readline()
+        addresses[name] = (await processes[name].stdout.readline()).decode().strip().partition("@")[2]
+        assert addresses[name]
 
     async def stop(name):
         processes[name].send_signal(signal.SIGTERM)
         assert await processes[name].wait() == 0
-        del processes[name]
+        del processes[name], addresses[name]
 
     config = Config(call_timeout=60, timers=Timers.wan())
-    async with Node("client@127.0.0.1:0", cookie=COOKIE, config=config, ready=False) as node:
-        await node.ring.join("table")
-        try:
-            await Load(node, 100_000).through_a_deploy(partial(start, seed=node.id.address), stop)
-        finally:
-            for process in processes.values():
-                process.kill()
-                await process.wait()
+    try:
+        await start("a")
+        async with connect(addresses["a"], cookie=COOKIE, config=config) as client:
+            await Load(client, 100_000).through_a_deploy(start, stop)
+    finally:
+        for process in processes.values():
+            process.kill()
+            await process.wait()
     logs = "".join(path.read_text() for path in tmp_path.glob("*.log"))
     assert "did not" not in logs
     assert "crashed" not in logs
