@@ -49,7 +49,6 @@ train = schedule = work
 async def make_report(): await work()
 Path("reports").mkdir(exist_ok=True)
 """,
-    "membership.md": "from clusterkit import MemberDown",
     "web.md": """
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
