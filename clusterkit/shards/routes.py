@@ -10,8 +10,8 @@ from collections import defaultdict
 from functools import cached_property
 from typing import Any
 
-from clusterkit.actors.hosting.host import Host
 from clusterkit.actors.ref import TEMPORARY
+from clusterkit.actors.running.host import Host
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import NoQuorum, UsageError
 from clusterkit.hooks import Headers

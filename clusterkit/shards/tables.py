@@ -8,7 +8,7 @@ from typing import Any, TypeVar, cast
 from clusterkit.actors.close_plan import Stage
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import call
-from clusterkit.actors.hosting.host import Host
+from clusterkit.actors.running.host import Host
 from clusterkit.actors.running.stopping import wait_until
 from clusterkit.core.backoff import Backoff
 from clusterkit.errors import ConfigError, NameInUse, NoSuchMethod

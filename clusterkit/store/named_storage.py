@@ -8,7 +8,7 @@ import os
 from pathlib import Path
 from typing import Final, Literal, TypeAlias
 
-from clusterkit.actors.hosting.host import Host
+from clusterkit.actors.running.host import Host
 from clusterkit.errors import ConfigError
 from clusterkit.gossip.members import has_state_directory
 from clusterkit.store.sql.database import database_of

@@ -7,7 +7,7 @@ reload a module, to run two versions side by side.
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from clusterkit.actors.hosting.host import Host
+from clusterkit.actors.running.host import Host
 from clusterkit.errors import ConfigError
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import is_simulated

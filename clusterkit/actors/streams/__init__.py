@@ -1,1 +1,1 @@
-"""Streamed replies. Read `ends` first, then `reader` and `source`."""
+"""Streamed replies. Read `ends` first, then `reader` and `clusterkit.actors.running.stream_source`."""

@@ -6,7 +6,7 @@ import pytest
 
 from clusterkit import ActorPool, Node, NodeDown
 from clusterkit.actors.hosting import remote_start
-from clusterkit.actors.running.watching import ActorMonitors
+from clusterkit.actors.watching import ActorMonitors
 from clusterkit.registry import pool
 from clusterkit.registry.pool_queue import PoolQueue
 from tests.simulation.actors.remote_law import violations
