@@ -29,23 +29,26 @@ TESTS = {
     "protobuf": ["unit/portal/test_messages.py", "integration/portal/test_portal.py"],
     "psutil": ["unit/portal/scheduler/test_processes.py"],
     "cronsim": ["unit/jobs/model/test_cron.py"],
-    "cryptography": ["unit/wire", "integration/security/test_encryption.py"],
+    "cryptography": ["unit/wire", "integration/transport/security/test_encryption.py"],
     "httpx": ["integration/locks/test_locks_etcd.py"],
     "httpcore": ["integration/locks/test_locks_etcd_load.py"],
     "asyncpg": [
-        "integration/storages/test_postgres.py",
-        "integration/storages/test_postgres_environment.py",
-        "integration/storages/test_postgres_names.py",
+        "integration/store/sql/test_postgres.py",
+        "integration/store/sql/test_postgres_environment.py",
+        "integration/store/sql/test_postgres_names.py",
     ],
     "uvloop": [
         "unit/node/test_watchdog.py::test_uvloop_is_watched_too",
         f"integration/web/test_web.py::{_FRAMEWORKS}",
     ],
-    "django": ["integration/contrib/test_cache.py", f"integration/transactions/test_django_alias.py::{_OF_DJANGO}"],
+    "django": [
+        "integration/contrib/test_cache.py",
+        f"integration/jobs/transactions/test_django_alias.py::{_OF_DJANGO}",
+    ],
     "channels": ["integration/contrib/test_channels.py"],
     "python-socketio": [f"integration/contrib/test_servers.py::{_OF_SOCKETIO}"],
     "limits": ["integration/contrib/test_limits.py"],
-    "opentelemetry-api": ["integration/traces/test_opentelemetry.py"],
+    "opentelemetry-api": ["integration/hooks/test_opentelemetry.py"],
 }
 """For each dependency, the tests of the code that uses it."""
 TOOLS = (

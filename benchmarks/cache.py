@@ -23,7 +23,7 @@ from typing import Any
 from benchmarks import report, servers
 from benchmarks.side_by_side import Comparison, Turn, compare, rate, rate_in_batches
 from clusterkit import Node
-from clusterkit.cache.group import CacheGroup
+from clusterkit.services.cache.group import CacheGroup
 
 SMALL, LARGE = 100, 10 << 10  # bytes of a value
 VALUES = {size: os.urandom(size) for size in (SMALL, LARGE)}

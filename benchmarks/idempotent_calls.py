@@ -15,7 +15,7 @@ from itertools import count, cycle, islice
 from benchmarks import report
 from benchmarks.side_by_side import take_turns
 from clusterkit import Config, GenServer, Node, call
-from clusterkit.keyed.state.storage import STATES
+from clusterkit.services.keyed.state.storage import STATES
 from clusterkit.testing import LocalCluster
 
 LOADS = {  # the keys, the callers, and the calls to each key before the measurement

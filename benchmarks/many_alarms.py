@@ -19,9 +19,9 @@ import psutil
 
 from benchmarks import report, servers
 from clusterkit import Config, GenServer, Node, alarm, call
-from clusterkit.keyed.model.snapshot import ActorSnapshot, Alarm, pack_snapshot
-from clusterkit.keyed.state.storage import ALARMS, STATES
-from clusterkit.store.protocol.placement import PARTITIONS
+from clusterkit.services.keyed.model.snapshot import ActorSnapshot, Alarm, pack_snapshot
+from clusterkit.services.keyed.state.storage import ALARMS, STATES
+from clusterkit.services.store.protocol.placement import PARTITIONS
 
 STORAGES = ("SQLite", "PostgreSQL", "ring")
 MONTH = 30 * 86_400.0  # seconds

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from benchmarks import busy
 from clusterkit.testing import SimCluster, simulate
-from tests.simulation.messages.calls_under_faults import broken_promises, calls_under_faults
+from tests.simulation.kernel.calls_under_faults import broken_promises, calls_under_faults
 
 
 async def nothing() -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import trustme
 
-from clusterkit.transport.tls import TLS
+from clusterkit.core.transport.tls import TLS
 
 NAMELESS = ("nobody@example.org",)
 """The subject of a certificate that names no host. It is an email address, because the list may not be empty."""

@@ -22,7 +22,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from clusterkit import Config, Node, hooks
-from clusterkit.disk.local_dir import local_dir
+from clusterkit.core.disk.local_dir import local_dir
 from tests.support.cores import usable_cores
 from tests.support.nodes import COOKIE, QUICK, eventually
 from tests.support.plants import plants  # noqa: F401 - a fixture

@@ -17,7 +17,7 @@ from statistics import median
 from typing import Any
 
 from benchmarks.membership import memberlist_rules
-from tests.simulation.membership.change_spread import Spread
+from tests.simulation.gossip.change_spread import Spread
 
 SIZES = (10, 30, 100, 300, 1_000)
 HUNG = (0.0, 0.01, 0.05)

@@ -12,7 +12,7 @@ from typing import Any
 
 from benchmarks.servers import COOKIE
 from clusterkit import ClusterError, GenServer, MemberDown, Node, NodeId, call, job
-from clusterkit.store.client.status import StoreStatus
+from clusterkit.services.store.routing.status import StoreStatus
 
 POLL = 0.1  # seconds
 LISTING_POLL = 0.25  # seconds; each look at all members takes CPU time from a ring that is starting

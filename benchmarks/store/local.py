@@ -15,7 +15,7 @@ from pathlib import Path
 
 from benchmarks import report
 from benchmarks.side_by_side import Comparison, compare, rate, rate_in_batches
-from clusterkit.store.local import LocalStore
+from clusterkit.services.store.local import LocalStore
 
 VALUE = bytes(100)
 KEYS = [f"key-{number}" for number in range(1_000)]

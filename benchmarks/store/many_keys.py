@@ -11,8 +11,8 @@ from benchmarks import report, servers
 from benchmarks.side_by_side import rate
 from benchmarks.store.ring import another, cluster
 from clusterkit import Node
-from clusterkit.store.protocol.placement import USUAL_COPIES, parts_of
-from clusterkit.store.ring import RingBackend
+from clusterkit.services.store.protocol.placement import USUAL_COPIES, parts_of
+from clusterkit.services.store.ring import RingBackend
 
 VALUE = bytes(100)
 MEMBERS = 5

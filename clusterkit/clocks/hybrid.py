@@ -19,8 +19,8 @@ break ties), or that a greater stamp means knowledge of a smaller stamp.
 from collections.abc import Mapping
 from typing import Any, Self
 
+from clusterkit.base.checks import Duration, to_seconds
 from clusterkit.clocks.vector import checked_time
-from clusterkit.core.checks import Duration, to_seconds
 from clusterkit.errors import ArgumentTypeError, ConfigError
 
 _COUNTER_BITS = 16

@@ -15,14 +15,14 @@ from limits import storage
 from limits.aio import storage as async_storage
 from limits.errors import StorageError
 
+from clusterkit.base.redaction import hides_variables
 from clusterkit.contrib.access import Access, Work
 from clusterkit.contrib.disposable import CheckedAccess, open_store
 from clusterkit.contrib.pieces import store_key
 from clusterkit.contrib.windows import Exceeded, MovingWindow, SlidingWindow, acquire_moving, acquire_sliding
-from clusterkit.core.redaction import hides_variables
 from clusterkit.errors import ClusterError, ConfigError
 from clusterkit.runtime import wall_time
-from clusterkit.store.store import Store
+from clusterkit.services.store.store import Store
 from clusterkit.sync.servers import runs_web_server
 
 

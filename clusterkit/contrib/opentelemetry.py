@@ -16,11 +16,11 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.trace import SpanKind
 
 from clusterkit import hooks
-from clusterkit.core.contexts import contextmanager
-from clusterkit.core.foreign_errors import name_of, printable, text_of
-from clusterkit.core.trackers import EXPORTERS
+from clusterkit.base.contexts import contextmanager
+from clusterkit.base.foreign_errors import name_of, printable, text_of
+from clusterkit.base.system.forks import run_in_children
+from clusterkit.base.trackers import EXPORTERS
 from clusterkit.jobs.declaring.control import asks_for_retry
-from clusterkit.system.forks import run_in_children
 
 __all__ = ["instrument", "uninstrument"]
 

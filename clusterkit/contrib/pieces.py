@@ -9,7 +9,7 @@ from hashlib import sha256
 from typing import TypeAlias
 
 from clusterkit.runtime import entropy
-from clusterkit.store.store import Store
+from clusterkit.services.store.store import Store
 
 PIECE = 60_000
 """Bytes that fit into a store value or a topic message with the lowest `Config.message_limit`."""

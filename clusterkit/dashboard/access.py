@@ -19,7 +19,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from clusterkit.core.http_requests import host_name, is_own_host, is_own_origin
+from clusterkit.base.http_requests import host_name, is_own_host, is_own_origin
 
 Check = Callable[[Request], Any]
 

@@ -4,8 +4,8 @@ from collections import Counter, deque
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from clusterkit.admin.overview import bound_of
-from clusterkit.admin.replies.status import PulseReport
+from clusterkit.node.admin.overview import bound_of
+from clusterkit.node.admin.replies.status import PulseReport
 
 SPAN = 300.0
 """The seconds that the charts cover."""

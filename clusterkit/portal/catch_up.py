@@ -7,7 +7,7 @@ per key, whatever the size of the value.
 
 from typing import TypeAlias
 
-from clusterkit.store.changes import KeyDeleted, KeyPut, Resynced, StoreEvent, Synced
+from clusterkit.services.store.changes import KeyDeleted, KeyPut, Resynced, StoreEvent, Synced
 
 KeyEvent: TypeAlias = KeyPut | KeyDeleted | Synced
 

@@ -11,9 +11,9 @@ from clusterkit.portal.items import item_of, text_of
 from clusterkit.portal.keys import AnyStore
 from clusterkit.portal.messages import NUMBERS, Kind, PortalMessage, proto, text_field
 from clusterkit.portal.recent_writes import RECENT_WRITES
-from clusterkit.store.changes import KeyDeleted, KeyPut, Resynced, StoreEvent, Synced
-from clusterkit.store.local import LocalStore
-from clusterkit.store.store import RelayedId, WriteId
+from clusterkit.services.store.changes import KeyDeleted, KeyPut, Resynced, StoreEvent, Synced
+from clusterkit.services.store.local import LocalStore
+from clusterkit.services.store.store import RelayedId, WriteId
 
 _MAX_ONCE = 64  # bytes
 _SET, _GET = NUMBERS[proto.SetRequest], NUMBERS[proto.GetRequest]

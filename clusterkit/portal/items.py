@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from clusterkit.errors import ConfigError, Conflict
-from clusterkit.store.table import Item as StoreItem
+from clusterkit.services.store.table import Item as StoreItem
 
 
 @dataclass(frozen=True, slots=True)

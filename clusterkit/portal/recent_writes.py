@@ -1,6 +1,6 @@
 """Remembers the ids of the writes to a `LocalStore`, so that a Portal applies a repeated write only once.
 
-A ring or a database does this itself. The rules are those of `clusterkit.store.client.repeats`:
+A ring or a database does this itself. The rules are those of `clusterkit.services.store.routing.repeats`:
 
 - A client that has had no answer asks about its write. It sends the write again only if `RecentWrites.memory` reaches
   back to its first attempt. Nothing is saved, so after a restart of the process it does not.
@@ -16,7 +16,7 @@ from weakref import WeakKeyDictionary
 
 from clusterkit.errors import Conflict
 from clusterkit.runtime import waking_clock
-from clusterkit.store.local import LocalStore
+from clusterkit.services.store.local import LocalStore
 
 _GENERATION = 25_000  # writes that are remembered at least; twice as many take 8 MB
 _MAX_ASKED = 10_000  # writes

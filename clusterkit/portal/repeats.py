@@ -1,4 +1,4 @@
-"""How a client repeats a write through a Portal, by the rules of `clusterkit.store.client.repeats`.
+"""How a client repeats a write through a Portal, by the rules of `clusterkit.services.store.routing.repeats`.
 
 Before it repeats a write, the client asks whether the write was applied. That query is the write's own message, with
 the step ``ASK``.
@@ -11,7 +11,7 @@ from clusterkit.portal.failures import UNKNOWN_WRITE
 from clusterkit.portal.link import Calls
 from clusterkit.portal.messages import proto
 from clusterkit.runtime import waking_clock
-from clusterkit.store.protocol.tickets import expects_value
+from clusterkit.services.store.protocol.tickets import expects_value
 
 
 class Repeater:
@@ -67,7 +67,8 @@ def renew_claim(request: Any, answer: Any) -> bool:
     """Return whether a put that expects a missing key should be sent again, and update its version for that.
 
     Such a put gets a conflict although the key is missing if it names an outdated ticket; see
-    `clusterkit.store.protocol.tickets`. The response then has the version with which the put can create the key.
+    `clusterkit.services.store.protocol.tickets`. The response then has the version with which the put can create the
+    key.
     """
     if _reason(answer) != "conflict" or answer.HasField("item") or expects_value(request.version):
         return False

@@ -27,5 +27,5 @@ class InContext:
         return self.send(None)
 
     def __getattr__(self, name: str) -> Any:
-        """Show the coroutine's frames to `clusterkit.kernel.waits` and other code that inspects a waiting task."""
+        """Show the coroutine's frames to `clusterkit.core.kernel.waits` and other code that inspects a waiting task."""
         return getattr(self._coroutine, name)

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from clusterkit.errors import ConfigError
-from clusterkit.settings.mistakes import meant_by
+from clusterkit.node.settings.mistakes import meant_by
 
 _OF_NODE = ("database", "state_dir", "cookie", "seeds", "listen", "advertise", "tls", "config")
 

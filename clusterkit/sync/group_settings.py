@@ -8,17 +8,17 @@ from collections.abc import Iterator
 from enum import Enum, auto
 from typing import Any, Protocol, TypedDict, cast
 
-from clusterkit.client.target import Cookie
+from clusterkit.base.misuse import advice_for_keyword
+from clusterkit.base.redaction import hides_variables
 from clusterkit.config import SETTINGS, Config
-from clusterkit.core.misuse import advice_for_keyword
-from clusterkit.core.redaction import hides_variables
-from clusterkit.disk.local_dir import local_dir
+from clusterkit.core.disk.local_dir import local_dir
+from clusterkit.core.gossip.discovery import Seeds
+from clusterkit.core.transport.tls import TLS
 from clusterkit.errors import ConfigError
-from clusterkit.gossip.discovery import Seeds
-from clusterkit.settings.node import resolve_settings
-from clusterkit.store.named_storage import MEMORY
+from clusterkit.node.client.target import Cookie
+from clusterkit.node.settings.node import resolve_settings
+from clusterkit.services.store.named_storage import MEMORY
 from clusterkit.sync.django_settings import options_of
-from clusterkit.transport.tls import TLS
 
 MAX_STALL = 15
 """Seconds of silence that the other members allow a shared node. A call into C code that holds the global interpreter

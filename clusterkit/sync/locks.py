@@ -9,9 +9,9 @@ from types import TracebackType
 from typing import Any, Self, TypeAlias, cast
 
 from clusterkit.errors import UsageError
-from clusterkit.locks import lock
-from clusterkit.locks.locks import LockFactory
-from clusterkit.locks.once import bind_job
+from clusterkit.services.locks import lock
+from clusterkit.services.locks.locks import LockFactory
+from clusterkit.services.locks.once import bind_job
 from clusterkit.sync.source import Block, Cluster, NodeSource, Wrapper, blocking
 
 Job: TypeAlias = Callable[[], object] | Callable[["Lock"], object]

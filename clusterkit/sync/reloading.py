@@ -1,4 +1,4 @@
-"""The worker's side of ``--reload``. `clusterkit.system.reloader` is its parent process, and describes the rules."""
+"""The worker's side of ``--reload``. `base.system.reloader` is its parent process, and describes the rules."""
 
 import json
 import os
@@ -14,9 +14,9 @@ from inspect import getattr_static
 from pathlib import Path
 from typing import NoReturn
 
-from clusterkit.introspection.frames import places_of
+from clusterkit.base.introspection.frames import places_of
+from clusterkit.base.system import reloader
 from clusterkit.runtime import Daemon
-from clusterkit.system import reloader
 
 
 class Reloader:

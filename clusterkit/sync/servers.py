@@ -11,9 +11,9 @@ from contextlib import suppress
 from types import CodeType
 from typing import Any
 
+from clusterkit.base.introspection.frames import caller, running_modules
+from clusterkit.base.introspection.heap import keep_forever
 from clusterkit.errors import UsageError
-from clusterkit.introspection.frames import caller, running_modules
-from clusterkit.introspection.heap import keep_forever
 
 _SERVERS = (
     "aiohttp.web.",

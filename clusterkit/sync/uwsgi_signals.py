@@ -18,7 +18,7 @@ import threading
 from contextlib import suppress
 from functools import cache
 
-from clusterkit.introspection.interpreter import before_threads_are_joined, run_exit_functions
+from clusterkit.base.introspection.interpreter import before_threads_are_joined, run_exit_functions
 
 _STOPPING = frozenset({signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM})
 _COMMANDS = frozenset({"subprocess.Popen", "os.system", "os.posix_spawn"})  # audit events

@@ -10,14 +10,14 @@ from inspect import getattr_static, unwrap
 from types import ModuleType
 from typing import Any
 
-from clusterkit.core.text import counted
+from clusterkit.base.text import counted
 from clusterkit.errors import ClusterError, ConfigError, UnknownJob
 from clusterkit.jobs.declaring.declarations import DEFAULT_CONCURRENCY, Declarations, Order
 from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.jobs.model.django_tasks import PREFIX
 from clusterkit.jobs.model.queues import DEFAULT, UNSTATED, check_queue, takes
-from clusterkit.node import Node
-from clusterkit.store.named_storage import check_job_storage
+from clusterkit.node.node import Node
+from clusterkit.services.store.named_storage import check_job_storage
 from clusterkit.sync import cluster
 from clusterkit.sync.reloading import Reloader
 from clusterkit.sync.shared import SharedNode

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Self
 
-from clusterkit.core.text import one_line
-from clusterkit.system.logs import TIME_FORMAT, clean_record, with_time
+from clusterkit.base.system.logs import TIME_FORMAT, clean_record, with_time
+from clusterkit.base.text import one_line
 
 logger = logging.getLogger("clusterkit.jobs")
 

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from clusterkit.node import Node
+from clusterkit.node.node import Node
 
 REPORT = "@clusterkit "
 ORPHANED = 86  # the exit status of a child whose parent has exited

@@ -13,8 +13,8 @@ from functools import partial
 from importlib import import_module
 from typing import Any, TypeAlias
 
-from clusterkit.core.contexts import contextmanager
-from clusterkit.introspection.loops import running_loop
+from clusterkit.base.contexts import contextmanager
+from clusterkit.base.introspection.loops import running_loop
 from clusterkit.runtime import Tasks
 
 Start: TypeAlias = Callable[[Callable[[], object]], None]

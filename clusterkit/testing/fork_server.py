@@ -33,7 +33,7 @@ from functools import cache
 from types import ModuleType
 from typing import Any, NoReturn, TextIO
 
-from clusterkit.introspection.interpreter import join_threads, run_exit_functions
+from clusterkit.base.introspection.interpreter import join_threads, run_exit_functions
 
 AVAILABLE = sys.platform == "linux"
 """Other systems cannot fork a process that has loaded their frameworks, or lack SOCK_SEQPACKET sockets."""

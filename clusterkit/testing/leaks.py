@@ -8,9 +8,9 @@ import asyncio
 from collections.abc import Iterable
 from typing import Any
 
+from clusterkit.base.introspection.frames import waiting_places
+from clusterkit.base.introspection.loops import descriptors_of, timers_of
 from clusterkit.errors import ClusterError
-from clusterkit.introspection.frames import waiting_places
-from clusterkit.introspection.loops import descriptors_of, timers_of
 
 _TURNS = 20  # enough for a cancelled task, its transport and the transport's callback
 

@@ -8,7 +8,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from clusterkit.core.checks import Seconds, convert_timedeltas
+from clusterkit.base.checks import Seconds, convert_timedeltas
 from clusterkit.testing.loop import SimulationLoop
 
 

@@ -17,9 +17,9 @@ from typing import Any
 
 import click
 
-from clusterkit.admin.status.health import ask_status
 from clusterkit.cli.commands.check import ask_check
 from clusterkit.cli.table import TABLE, load
+from clusterkit.node.admin.status.health import ask_status
 from docs.scripts.cli_transcripts import ROOT, Cluster, Prompt, Same
 
 PAGE = ROOT / "docs/operations/command-line.md"

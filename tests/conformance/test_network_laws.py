@@ -1,4 +1,4 @@
-"""The contract of `clusterkit.transport.base`, tested over TCP, over TLS and in memory.
+"""The contract of `clusterkit.core.transport.base`, tested over TCP, over TLS and in memory.
 
 The same suite runs on all three networks, so any difference between them is a bug in one of them. Each rule has its own
 test. The networks that use sockets run on both kinds of event loop.
@@ -10,9 +10,9 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 
+from clusterkit.core.transport.base import Listener, Network, Stream
+from clusterkit.core.transport.tcp import TcpNetwork
 from clusterkit.testing.network import World
-from clusterkit.transport.base import Listener, Network, Stream
-from clusterkit.transport.tcp import TcpNetwork
 from tests.certificates import Authority
 
 DEADLINE = 30.0

@@ -14,6 +14,6 @@ def simulated_loopback(request: pytest.FixtureRequest) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         if request.node.get_closest_marker("simulation"):
             network = cache(lambda _tls: World().network("here"))
-            for module in ("clusterkit.settings.node", "clusterkit.admin.client"):
+            for module in ("clusterkit.node.settings.node", "clusterkit.node.admin.client"):
                 patch.setattr(f"{module}.TcpNetwork", network)
         yield

@@ -12,7 +12,7 @@ import pytest
 from clusterkit import CacheGroup, ClusterError, Config, GenServer, Node, call
 from clusterkit.portal import Portal, PortalClient
 from clusterkit.runtime import environment
-from clusterkit.store.local import LocalStore
+from clusterkit.services.store.local import LocalStore
 from clusterkit.testing import SimCluster, World
 from tests.conftest import COOKIE
 from tests.simulation.store.state_directories import Machines

@@ -1,10 +1,10 @@
-"""All code that exists only for the previous release can be found from the list in `clusterkit.core.previous_release`."""
+"""All code that exists only for the previous release can be found from the list in `clusterkit.base.previous_release`."""
 
 import re
 from pathlib import Path
 
 import clusterkit
-from clusterkit.core import previous_release
+from clusterkit.base import previous_release
 
 
 def test_the_list_has_exactly_the_cases_to_which_the_code_refers():

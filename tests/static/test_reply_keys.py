@@ -9,13 +9,13 @@ from typing import NotRequired, get_origin, is_typeddict
 
 import pytest
 
-from clusterkit.admin import replies
+from clusterkit.node.admin import replies
 from tests.static.test_typing import HUNG, run
 
 MODULES = [import_module(found.name) for found in pkgutil.iter_modules(replies.__path__, f"{replies.__name__}.")]
 TYPES = {name: kind for module in MODULES for name, kind in vars(module).items() if is_typeddict(kind)}
 MISTAKE = """
-from clusterkit.admin.replies.ring import MemberRow
+from clusterkit.node.admin.replies.ring import MemberRow
 
 def parent_of(row: MemberRow) -> str:
     return row["parent"]

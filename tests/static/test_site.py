@@ -115,14 +115,14 @@ def test_guides_and_the_index_link_to_the_docstrings() -> None:
     ("name", "file", "place"),
     [
         ("job", "jobs/declaring/definition.py", "jobs.md#clusterkit.jobs.declaring.definition.job"),
-        ("Node.stop", "node/node.py", "node.md#clusterkit.node.Node.stop"),
-        ("node.stop(ref)", "node/node.py", "node.md#clusterkit.node.Node.stop"),
+        ("Node.stop", "node/node.py", "node.md#clusterkit.node.node.Node.stop"),
+        ("node.stop(ref)", "node/node.py", "node.md#clusterkit.node.node.Node.stop"),
         ("Node.stop", "sync/cluster.py", "sync.md#clusterkit.sync.cluster.Node.stop"),
         ("sync.Node", "sync/cluster.py", "sync.md#clusterkit.sync.cluster.Node"),
         ("web.lifespan", "web/application.py", "web.md#clusterkit.web.application.lifespan"),
         ("contrib.django.Cache", "contrib/django/cache.py", "contrib.md#clusterkit.contrib.django.cache.Cache"),
-        ("node.actors", "keyed/classes.py", "keyed.md#clusterkit.keyed.classes.ActorClasses"),
-        ("node.ring.join", "gossip/ring.py", "gossip.md#clusterkit.gossip.ring.GossipRing.join"),
+        ("node.actors", "keyed/classes.py", "keyed.md#clusterkit.services.keyed.classes.ActorClasses"),
+        ("node.ring.join", "gossip/ring.py", "gossip.md#clusterkit.core.gossip.ring.GossipRing.join"),
         ("Config.copies", "config.py", "config.md#clusterkit.config.Config.copies"),
         ("Jobs.list", "jobs/producing/queue.py", "jobs.md#clusterkit.jobs.member.Jobs.list"),
         ("node.jobs.list", "jobs/producing/queue.py", "jobs.md#clusterkit.jobs.member.Jobs.list"),
@@ -179,8 +179,8 @@ def test_the_site_builds_without_a_broken_link(tmp_path: Path) -> None:
     build(tmp_path)
     node = (tmp_path / "site" / "api" / "node.html").read_text(encoding="utf-8")
     assert "async with" in node
-    assert 'id="clusterkit.node.Node.start"' in node
-    assert 'id="clusterkit.node.Node.spawn"' not in node
+    assert 'id="clusterkit.node.node.Node.start"' in node
+    assert 'id="clusterkit.node.node.Node.spawn"' not in node
     store = (tmp_path / "site" / "api" / "store.html").read_text(encoding="utf-8")
     assert "node.store(...)" in store
     assert not re.search(r">\s*__call__\s*<", store)

@@ -4,8 +4,8 @@ import errno
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from clusterkit.transport.base import Listener, Stream
-from clusterkit.transport.tcp import TcpNetwork
+from clusterkit.core.transport.base import Listener, Stream
+from clusterkit.core.transport.tcp import TcpNetwork
 
 
 class Cable(TcpNetwork):

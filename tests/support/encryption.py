@@ -7,11 +7,11 @@ from typing import NamedTuple
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from clusterkit.transport import links
-from clusterkit.transport.encrypting import encryption_of
-from clusterkit.wire.channel import Channel
-from clusterkit.wire.encryption import EncryptedReader, EncryptedWriter
-from clusterkit.wire.record import RecordReader, RecordWriter
+from clusterkit.core.transport import links
+from clusterkit.core.transport.encrypting import encryption_of
+from clusterkit.core.wire.channel import Channel
+from clusterkit.core.wire.encryption import EncryptedReader, EncryptedWriter
+from clusterkit.core.wire.record import RecordReader, RecordWriter
 
 
 class Mode(NamedTuple):

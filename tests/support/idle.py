@@ -5,12 +5,12 @@ import asyncio
 import pytest
 
 from clusterkit import MailboxFull, NoQuorum
-from clusterkit.actors.ref import Ref
-from clusterkit.actors.running import dispatch
+from clusterkit.core.actors.ref import Ref
+from clusterkit.core.actors.running import dispatch
 from clusterkit.jobs.producing.queue import JobQueue
 from clusterkit.jobs.working.worker import Worker
-from clusterkit.store.store import Store
-from clusterkit.topics.receiver import BatchReceiver
+from clusterkit.services.store.store import Store
+from clusterkit.services.topics.receiver import BatchReceiver
 
 
 async def wait_for_ever(*_: object, **__: object) -> None:

@@ -10,7 +10,7 @@ from itertools import count
 from math import inf
 from typing import Any, NamedTuple
 
-from clusterkit.locks.registers import Registers, Versioned
+from clusterkit.services.locks.registers import Registers, Versioned
 from clusterkit.testing.history import Operation
 from clusterkit.testing.linearizability import IMPOSSIBLE, linearizable
 

@@ -1,6 +1,6 @@
 """Encodes kernel messages for tests that act as a peer. The kernel itself encodes them inline."""
 
-from clusterkit.wire.messages import pack
+from clusterkit.core.wire.messages import pack
 
 _CAST, _INFO = 2, 3
 

@@ -1,6 +1,6 @@
 """A pytest plugin that plants one small bug at a time in a module, and lists those that the selected tests do not notice.
 
-    pytest -q -p tests.support.mutation --mutate clusterkit/store/sql/plan.py tests/unit/store/sql
+    pytest -q -p tests.support.mutation --mutate clusterkit/services/store/sql/plan.py tests/unit/store/sql
 
 The tests run once to learn which functions each of them calls. Each mutant then gets a fork of this process, in which the
 changed function replaces the original, and the tests that call it run until one fails, the quickest first. A mutant

@@ -5,7 +5,7 @@ import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-ALSO = ("clusterkit.transport.rate_limit", "clusterkit.transport.redial")  # pure, beside modules that are not
+ALSO = ("clusterkit.core.transport.rate_limit", "clusterkit.core.transport.redial")  # pure, beside modules that are not
 
 
 def pure_parts() -> list[Path]:

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from clusterkit.errors import NoQuorum
-from clusterkit.locks.registers import Versioned
+from clusterkit.services.locks.registers import Versioned
 
 
 class MemoryRegisters:

@@ -26,7 +26,7 @@ ALLOWED_SKIPS = {
 PARTS = ("quick", "rest", "essential", "computing", "real_time", "released", "weekly")
 INTEGRATION = "tests/integration/"
 SAMPLED = ("tests/simulation/", INTEGRATION)
-CORE = ("tests/simulation/actors/", "tests/simulation/membership/", "tests/simulation/messages/")
+CORE = ("tests/simulation/actors/", "tests/simulation/gossip/", "tests/simulation/kernel/")
 WITHOUT_REAL_TIME = ("tests/static/", "tests/property/", "tests/simulation/")
 
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import msgpack
 
-from clusterkit.core.identity import NodeId
-from clusterkit.gossip.protocol.chunks import GotPiece, Piece
-from clusterkit.gossip.protocol.messages import (
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.protocol.chunks import GotPiece, Piece
+from clusterkit.core.gossip.protocol.messages import (
     Absent,
     Accusation,
     Ask,
@@ -31,9 +31,9 @@ from clusterkit.gossip.protocol.messages import (
     pack,
     unpack,
 )
-from clusterkit.gossip.replication.entry import Claim, Rank, Writer
-from clusterkit.gossip.replication.frames import Delta
-from clusterkit.gossip.replication.state import RingState
+from clusterkit.core.gossip.replication.entry import Claim, Rank, Writer
+from clusterkit.core.gossip.replication.frames import Delta
+from clusterkit.core.gossip.replication.state import RingState
 
 ALIVE = {incarnation: Claim(incarnation, 0, Rank.ALIVE, ready=True) for incarnation in (5, 6, 7)}
 

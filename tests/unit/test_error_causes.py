@@ -4,11 +4,11 @@ import pytest
 from msgpack import FormatError
 
 import clusterkit
-from clusterkit.client.stores import as_no_quorum
+from clusterkit.core.values.payload import PayloadError, decode
 from clusterkit.errors import ConfigError, NodeDown, NoQuorum
 from clusterkit.jobs.model.cron import following
+from clusterkit.node.client.stores import as_no_quorum
 from clusterkit.testing.ports import hold_port
-from clusterkit.values.payload import PayloadError, decode
 
 
 async def test_a_client_that_finds_no_member_keeps_the_error_of_the_connection() -> None:

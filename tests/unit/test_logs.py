@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 import clusterkit.node
+from clusterkit.base.system.logs import LOGGERS, MULTILINE
 from clusterkit.cli.run.node import _OneLine, say
-from clusterkit.system.logs import LOGGERS, MULTILINE
 
 EVIL = "x\x1b[31m\r\nFORGED\u2028\x85\n\nFORGED"
 logger = logging.getLogger("clusterkit.cache")

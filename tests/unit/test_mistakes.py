@@ -8,7 +8,7 @@ import pytest
 import clusterkit.sync
 from clusterkit import Config, ConfigError, GenServer, Node, call, connect
 from clusterkit.config import _NODE_ARGUMENTS
-from clusterkit.store.limits import check_key
+from clusterkit.services.store.limits import check_key
 from clusterkit.testing import isolated
 
 

@@ -5,15 +5,15 @@ from dataclasses import replace
 import pytest
 
 from clusterkit import Config, ConfigError, GenServer, Node
+from clusterkit.base.system.logs import PROCESS_WARNINGS
 from clusterkit.cli.main import cli
 from clusterkit.cli.table import TABLE, load
 from clusterkit.config import Timers
-from clusterkit.settings import node as node_module
-from clusterkit.settings import variables as variables_module
-from clusterkit.settings.node import resolve_settings
-from clusterkit.system.logs import PROCESS_WARNINGS
+from clusterkit.core.transport.tcp import TcpNetwork
+from clusterkit.node.settings import node as node_module
+from clusterkit.node.settings import variables as variables_module
+from clusterkit.node.settings.node import resolve_settings
 from clusterkit.testing import LocalCluster, ProcessCluster, isolated
-from clusterkit.transport.tcp import TcpNetwork
 from tests.certificates import Authority
 
 COOKIE = "the cookie of all tests"

@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 from clusterkit import runtime
-from clusterkit.disk import writers
-from clusterkit.disk.writers import WriterLock
+from clusterkit.core.disk import writers
+from clusterkit.core.disk.writers import WriterLock
 from clusterkit.jobs.working import gil
 from tests.support.nodes import eventually
 

@@ -12,6 +12,7 @@ import click
 import pytest
 
 from clusterkit import Config, ConfigError, Node, connect, sync
+from clusterkit.base.system.logs import PROCESS_WARNINGS
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.transfer import find_token
@@ -20,10 +21,9 @@ from clusterkit.cli.commands.start import _is_global, _names
 from clusterkit.cli.main import run
 from clusterkit.cli.table import TABLE, load
 from clusterkit.contrib.django.management.commands.clusterkit_worker import _UNKNOWN_TO_NODE
-from clusterkit.settings.mistakes import check_cookies, meant_by
-from clusterkit.settings.node import resolve_settings
-from clusterkit.settings.variables import OF_NODES, Variables
-from clusterkit.system.logs import PROCESS_WARNINGS
+from clusterkit.node.settings.mistakes import check_cookies, meant_by
+from clusterkit.node.settings.node import resolve_settings
+from clusterkit.node.settings.variables import OF_NODES, Variables
 from clusterkit.testing import ProcessCluster
 
 COOKIE = "the cookie of all tests"
@@ -65,7 +65,7 @@ MISREAD = [
 @pytest.fixture(autouse=True)
 def _as_in_a_new_process(tmp_path, monkeypatch):
     PROCESS_WARNINGS.reset()
-    monkeypatch.setattr("clusterkit.settings.node._owners", {})
+    monkeypatch.setattr("clusterkit.node.settings.node._owners", {})
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
     monkeypatch.chdir(tmp_path)
 

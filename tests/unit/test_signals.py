@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from clusterkit.system.signals import also_at_signal
+from clusterkit.base.system.signals import also_at_signal
 
 
 async def test_a_handler_of_the_event_loop_still_runs() -> None:

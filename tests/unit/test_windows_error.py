@@ -10,7 +10,7 @@ import asyncio, os, sys, types
 sys.modules.update(dict.fromkeys(["fcntl", "grp", "pwd", "termios"]))
 del os.fork, os.getuid
 from clusterkit import HashRing, Node, VectorClock, job
-from clusterkit.disk import local_group
+from clusterkit.core.disk import local_group
 local_group.os = types.SimpleNamespace(**vars(os) | {"name": "nt"})  # for the whole process, this would break pathlib
 
 @job(process=True)

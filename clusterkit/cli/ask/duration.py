@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 
 import click
 
-from clusterkit.core.units import parse_duration
+from clusterkit.base.units import parse_duration
 
 F = TypeVar("F", bound=Callable[..., Any])
 _EXAMPLES = "(5, 0.5), or numbers with units (500ms, 5s, 1m30s, 2h)"

@@ -10,10 +10,10 @@ from typing import Any
 
 import click
 
-from clusterkit.admin.replies.ring import Event
+from clusterkit.base.identity import format_host_port
+from clusterkit.base.text import one_line
 from clusterkit.cli.ask.follow import CONNECTED, DISCONNECTED, MISSED
-from clusterkit.core.identity import format_host_port
-from clusterkit.core.text import one_line
+from clusterkit.node.admin.replies.ring import Event
 
 _FRAME = ("at", "ts", "type", "node", "incarnation", "cursor")
 _COLOURS = {

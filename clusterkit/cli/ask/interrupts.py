@@ -9,7 +9,7 @@ import signal
 from collections.abc import Coroutine, Iterable
 from typing import Any
 
-from clusterkit.values.codecs.singles import AS_LISTS
+from clusterkit.core.values.codecs.singles import AS_LISTS
 
 
 def run_work[T](runner: asyncio.Runner, work: Coroutine[Any, Any, T]) -> T:

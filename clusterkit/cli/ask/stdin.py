@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Any, TextIO
 
+from clusterkit.base.contexts import contextmanager
 from clusterkit.cli.ask.failure import usage
-from clusterkit.core.contexts import contextmanager
 
 _MAX_SIZE = 1 << 20  # characters; the most that fits into a message
 

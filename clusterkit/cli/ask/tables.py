@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 import click
 
-from clusterkit.core.text import counted, one_line, span
+from clusterkit.base.text import counted, one_line, span
 
 __all__ = ["counted", "format_time", "percent", "some_of", "span", "table"]
 

@@ -6,9 +6,9 @@ All arguments are validated before any request is sent.
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from clusterkit.base.identity import NodeId, check_name, format_host_port, parse_host_port
 from clusterkit.cli.ask.failure import as_usage, usage
 from clusterkit.cli.ask.stdin import read_stdin
-from clusterkit.core.identity import NodeId, check_name, format_host_port, parse_host_port
 
 _FORMS = "write a node as NAME@HOST:PORT, or as three words: NAME HOST PORT"
 

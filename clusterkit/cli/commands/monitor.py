@@ -16,9 +16,6 @@ from typing import Any
 
 import click
 
-from clusterkit.admin.replies.ring import Event
-from clusterkit.admin.replies.stores import WatchEvent
-from clusterkit.admin.replies.topics import MessageRow
 from clusterkit.cli.ask.event_lines import as_json, as_line
 from clusterkit.cli.ask.follow import (
     CONNECTED,
@@ -32,6 +29,9 @@ from clusterkit.cli.ask.follow import (
 from clusterkit.cli.ask.output import to_json, wants_json
 from clusterkit.cli.ask.session import client_of
 from clusterkit.cli.ask.settings import Settings
+from clusterkit.node.admin.replies.ring import Event
+from clusterkit.node.admin.replies.stores import WatchEvent
+from clusterkit.node.admin.replies.topics import MessageRow
 from clusterkit.runtime import Tasks
 
 _CONNECTION_EVENTS = (CONNECTED, DISCONNECTED, MISSED)

@@ -17,8 +17,8 @@ from clusterkit.cli.ask.session import client_of
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted
 from clusterkit.errors import ArchiveError, ConfigError
-from clusterkit.store.backup.archive import Block, pack_block, unpack_block
-from clusterkit.store.backup.transfer import (
+from clusterkit.services.store.backup.archive import Block, pack_block, unpack_block
+from clusterkit.services.store.backup.transfer import (
     BackupReport,
     ImportCheck,
     Progress,

@@ -7,13 +7,13 @@ to stderr and the watch restarts with `Resynced`. The command exits as soon as t
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from clusterkit.admin.replies.stores import WatchEvent
+from clusterkit.base.text import one_line
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.follow import ReconnectingSession, reconnect
 from clusterkit.cli.ask.output import print_failure, short_json, wants_json
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.commands.monitor import counting, run_stream
-from clusterkit.core.text import one_line
+from clusterkit.node.admin.replies.stores import WatchEvent
 
 _WAIT = 4.0  # seconds that the node waits for a change
 _NONE = 0  # no watch has this number, so the node starts a new one

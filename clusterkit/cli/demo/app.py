@@ -8,10 +8,10 @@ from functools import partial
 from pathlib import Path
 from typing import ClassVar, TypedDict
 
-from clusterkit.actors.gen_server import GenServer, NoReply
-from clusterkit.actors.handlers import call
-from clusterkit.node import Node
-from clusterkit.topics.subscription import TopicMessage
+from clusterkit.core.actors.gen_server import GenServer, NoReply
+from clusterkit.core.actors.handlers import call
+from clusterkit.node.node import Node
+from clusterkit.services.topics.subscription import TopicMessage
 
 SHOP = "shop"
 """The name of the `Shop` actor on every node."""

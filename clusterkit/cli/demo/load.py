@@ -7,12 +7,12 @@ from contextlib import suppress
 from functools import partial
 from importlib.util import find_spec
 
-from clusterkit.actors.gen_server import GenServer
-from clusterkit.actors.handlers import call
 from clusterkit.cli.demo import app
+from clusterkit.core.actors.gen_server import GenServer
+from clusterkit.core.actors.handlers import call
 from clusterkit.errors import ClusterError
 from clusterkit.jobs import current_job, job
-from clusterkit.node import Node
+from clusterkit.node.node import Node
 from clusterkit.runtime import rng, wall_time
 
 _PRICES = {"pear": 0.8, "tea": 3.5, "bread": 2.4, "honey": 6.0, "olives": 4.2, "rice": 1.9}

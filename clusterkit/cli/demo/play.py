@@ -11,12 +11,12 @@ from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import Any
 
-from clusterkit.admin.replies.actors import CallReport
 from clusterkit.cli.ask.tables import counted
 from clusterkit.cli.demo.app import CartReply
 from clusterkit.cli.demo.cluster import REPLICAS, DemoCluster, together
 from clusterkit.cli.demo.process import Broken, NodeProcess
 from clusterkit.cli.demo.show import Show
+from clusterkit.node.admin.replies.actors import CallReport
 from clusterkit.runtime import now
 
 _CARTS = 200

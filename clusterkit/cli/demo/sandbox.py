@@ -2,12 +2,12 @@
 
 import asyncio
 
-from clusterkit.admin.reconnecting import Candidate
 from clusterkit.cli.demo.cluster import DemoCluster, together
 from clusterkit.cli.demo.process import NodeProcess
 from clusterkit.cli.run.dashboard import serving
 from clusterkit.cli.run.node import say
 from clusterkit.dashboard.cluster import StatusSettings
+from clusterkit.node.admin.reconnecting import Candidate
 from clusterkit.runtime import now
 
 LOAD_APP = "clusterkit.cli.demo.load:main"

@@ -13,9 +13,9 @@ from click.shell_completion import ShellComplete
 from prompt_toolkit.completion import CompleteEvent, Completer, Completion
 from prompt_toolkit.document import Document
 
+from clusterkit.base.text import one_line
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.prompt.words import BUILT_IN, Place, find_place, keys_of, unfinished
-from clusterkit.core.text import one_line
 from clusterkit.runtime import machine_time
 
 _KEPT = 2.0  # seconds for which names are cached

@@ -4,7 +4,7 @@ import ssl
 from datetime import UTC, datetime
 from typing import Any, Literal
 
-from clusterkit.transport.tls import TLS, accepted_certificate
+from clusterkit.core.transport.tls import TLS, accepted_certificate
 
 # warn in the last tenth of its lifetime or the last month, whichever is shorter
 _LAST_TENTH, _LAST_MONTH = 0.1, 30 * 86_400.0

@@ -12,22 +12,22 @@ from hmac import compare_digest
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from clusterkit.admin.reconnecting import Candidate
+from clusterkit.base.contexts import asynccontextmanager
+from clusterkit.base.identity import format_host_port, is_wildcard
+from clusterkit.base.system.signals import wait_for_signal
 from clusterkit.cli.ask.failure import ExitCode, Failure, starting
 from clusterkit.cli.ask.output import print_answer
 from clusterkit.cli.ask.request import Target, ask
 from clusterkit.cli.ask.session import client_of
 from clusterkit.cli.ask.settings import Format, Settings
 from clusterkit.cli.run.http import HttpServer
-from clusterkit.core.contexts import asynccontextmanager
-from clusterkit.core.identity import format_host_port, is_wildcard
 from clusterkit.dashboard.access import Access
 from clusterkit.dashboard.cluster import StatusSettings
 from clusterkit.dashboard.connection import Dialer, RemoteConnection
 from clusterkit.dashboard.server import HEADERS, Dashboard
 from clusterkit.errors import NodeDown
+from clusterkit.node.admin.reconnecting import Candidate
 from clusterkit.runtime import Tasks, entropy
-from clusterkit.system.signals import wait_for_signal
 
 _TOKEN_SIZE = 16  # bytes
 _FIND_MEMBERS = 5.0  # seconds between two readings of the members while no tab is open

@@ -2,11 +2,11 @@
 
 from collections.abc import AsyncIterator, Collection
 
+from clusterkit.base.contexts import asynccontextmanager
+from clusterkit.base.identity import format_host_port, is_loopback
 from clusterkit.cli.ask.failure import usage
 from clusterkit.cli.run.http import HttpServer
 from clusterkit.cli.run.portal import Server
-from clusterkit.core.contexts import asynccontextmanager
-from clusterkit.core.identity import format_host_port, is_loopback
 from clusterkit.portal.keys import AnyStore, StoreKeys
 from clusterkit.portal.scheduler.transfer import Transfer
 from clusterkit.portal.scheduler.web import transfer_app

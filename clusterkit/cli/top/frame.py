@@ -8,12 +8,12 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from clusterkit.admin.children import under_parents
-from clusterkit.admin.replies.actors import ActorRow, HostReport, PoolRow, SilentHost
-from clusterkit.admin.replies.ring import Event, LinkRow, MemberRow, Ping
 from clusterkit.cli.ask.event_lines import as_json
 from clusterkit.cli.ask.tables import span
 from clusterkit.cli.commands.ring import AddressedMember, address_of
+from clusterkit.node.admin.children import under_parents
+from clusterkit.node.admin.replies.actors import ActorRow, HostReport, PoolRow, SilentHost
+from clusterkit.node.admin.replies.ring import Event, LinkRow, MemberRow, Ping
 
 SORTS = ("rate", "depth", "busy", "name")
 _MAX_KEY = 64  # characters

@@ -8,12 +8,12 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from clusterkit.admin.replies.actors import PoolRow
-from clusterkit.admin.replies.ring import Event
+from clusterkit.base.text import one_line
 from clusterkit.cli.ask.event_lines import as_line
 from clusterkit.cli.commands.ring import AddressedMember, starred
 from clusterkit.cli.top.frame import ActorLine, Frame, LinkLine, allot, lasting, short
-from clusterkit.core.text import one_line
+from clusterkit.node.admin.replies.actors import PoolRow
+from clusterkit.node.admin.replies.ring import Event
 
 _STATES = {"alive": "green", "suspect": "yellow", "down": "bold red", "left": "dim"}
 _ALMOST_FULL = 0.85  # the depth of a mailbox is highlighted above this fill level

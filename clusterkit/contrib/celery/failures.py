@@ -11,9 +11,9 @@ from contextlib import suppress
 from functools import reduce
 from traceback import format_exception
 
+from clusterkit.base.stored_names import present_module
 from clusterkit.contrib.celery.retrying import Retry
 from clusterkit.contrib.celery.values import tag, untag
-from clusterkit.core.stored_names import present_module
 from clusterkit.errors import JobFailed
 
 _PREFIX = "For AsyncResult.get: "

@@ -8,7 +8,7 @@ import threading
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 
-from clusterkit.kernel.mailbox import Arrival
+from clusterkit.core.kernel.mailbox import Arrival
 from clusterkit.runtime import machine_time
 from clusterkit.sync.loop import wake
 

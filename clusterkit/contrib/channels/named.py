@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 from clusterkit.contrib.pieces import PIECE, get_pieces, piece_keys, put_pieces
 from clusterkit.errors import MessageTooLarge
 from clusterkit.runtime import entropy, wall_time
-from clusterkit.store.store import Store
+from clusterkit.services.store.store import Store
 
 Memberships: TypeAlias = dict[str, dict[str, float]]
 """For each group, its named channels with the Unix times at which they leave it."""

@@ -13,13 +13,13 @@ from django.apps import apps
 from django.conf import settings
 from django.core import checks
 
+from clusterkit.base.introspection.frames import running_modules
 from clusterkit.contrib.django.celery_settings import check_celery_settings
 from clusterkit.contrib.django.project import EXAMPLE
 from clusterkit.errors import ConfigError
-from clusterkit.introspection.frames import running_modules
 from clusterkit.jobs.model.queues import is_queue_name
-from clusterkit.store.sql.django_alias import folder_of_tests, is_alias
-from clusterkit.store.sql.url import is_memory, parse_url
+from clusterkit.services.store.sql.django_alias import folder_of_tests, is_alias
+from clusterkit.services.store.sql.url import is_memory, parse_url
 from clusterkit.sync.django_settings import configured_backends, project_settings
 from clusterkit.sync.group_settings import Settings
 

@@ -13,12 +13,12 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from clusterkit.base.system.forks import give_up_in_children, notice_fork
+from clusterkit.base.warning_limit import WarningLimit
 from clusterkit.contrib.access import StoreAccess
-from clusterkit.core.warning_limit import WarningLimit
 from clusterkit.errors import ClusterError, JoinError, OperationError, ProtocolError
 from clusterkit.runtime import machine_time
 from clusterkit.sync import loop
-from clusterkit.system.forks import give_up_in_children, notice_fork
 
 T = TypeVar("T")
 

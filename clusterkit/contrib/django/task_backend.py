@@ -29,13 +29,13 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 
-from clusterkit.actors.parameters import signature_of
+from clusterkit.base.foreign_errors import module_of, name_of, trace_of
+from clusterkit.base.introspection.libraries import set_return_value
+from clusterkit.base.stored_names import as_present
 from clusterkit.contrib.django.unique_tasks import Uniqueness
 from clusterkit.contrib.django_process import shared_access
-from clusterkit.core.foreign_errors import module_of, name_of, trace_of
-from clusterkit.core.stored_names import as_present
+from clusterkit.core.actors.parameters import signature_of
 from clusterkit.errors import ClusterError, ConfigError, UnknownJob
-from clusterkit.introspection.libraries import set_return_value
 from clusterkit.jobs import isolation
 from clusterkit.jobs.declaring.control import FailJob, RetryJob, allowed_retries
 from clusterkit.jobs.declaring.definition import (

@@ -4,8 +4,8 @@ import pickle
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from clusterkit.core.processes.program import main_module
 from clusterkit.errors import ConfigError
-from clusterkit.processes.program import main_module
 
 FINDER = "__clusterkit_find__"
 """The attribute for a function that cannot be imported by name. It holds a picklable callable that returns it."""

@@ -22,9 +22,9 @@ from decimal import Decimal
 from typing import Any
 from uuid import UUID  # noqa: TID251 - only the class
 
-from clusterkit.values.annotations import codec_of
-from clusterkit.values.codecs.base import JsonShape, convert_at
-from clusterkit.values.field_checks import Mismatch, first_fit, shown
+from clusterkit.core.values.annotations import codec_of
+from clusterkit.core.values.codecs.base import JsonShape, convert_at
+from clusterkit.core.values.field_checks import Mismatch, first_fit, shown
 
 _STANDARD: dict[str, type] = {kind.__name__: kind for kind in (UUID, Decimal, date, datetime, time, timedelta)}
 

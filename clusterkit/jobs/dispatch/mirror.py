@@ -4,7 +4,7 @@ import logging
 from collections.abc import Mapping
 from math import inf
 
-from clusterkit.core.warning_limit import WarningLimit
+from clusterkit.base.warning_limit import WarningLimit
 from clusterkit.errors import ValueUnreadable
 from clusterkit.jobs.dispatch.liveness import Liveness
 from clusterkit.jobs.model.backlog import JobBacklog
@@ -24,7 +24,7 @@ from clusterkit.jobs.model.records import (
     worker_of,
 )
 from clusterkit.runtime import now
-from clusterkit.store.limits import unpack
+from clusterkit.services.store.limits import unpack
 
 logger = logging.getLogger("clusterkit.jobs")
 

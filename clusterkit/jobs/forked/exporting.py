@@ -11,7 +11,7 @@ An exporter may be slow or unreachable, so it runs in a thread, and the child wa
 import threading
 from contextlib import suppress
 
-from clusterkit.core.trackers import EXPORTERS
+from clusterkit.base.trackers import EXPORTERS
 from clusterkit.runtime import machine_time
 
 _TIMEOUT = 2.0  # seconds

@@ -6,8 +6,8 @@ a time. The path is read from these arguments, so it needs no field of its own, 
 
 from typing import Any
 
+from clusterkit.core.values.payload import PayloadError, decode_plain
 from clusterkit.jobs.model.records import JobRecord
-from clusterkit.values.payload import PayloadError, decode_plain
 
 PREFIX = "django:"
 _SHAPE = [str, str, str, float]

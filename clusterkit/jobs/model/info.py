@@ -7,7 +7,8 @@ from itertools import chain
 from math import inf
 from typing import Any, NamedTuple
 
-from clusterkit.core.added_fields import with_added_fields
+from clusterkit.base.added_fields import with_added_fields
+from clusterkit.core.values.payload import PayloadError, decode_plain
 from clusterkit.errors import ConfigError
 from clusterkit.jobs.model.backlog import SCHEDULED
 from clusterkit.jobs.model.cron import Declared, following, marks_of
@@ -31,7 +32,6 @@ from clusterkit.jobs.model.records import (
 )
 from clusterkit.jobs.model.times import cursor_of
 from clusterkit.jobs.model.transitions import is_expired
-from clusterkit.values.payload import PayloadError, decode_plain
 
 EXPIRED = "expired"
 STATES = (SCHEDULED, WAITING, RUNNING, DONE, FAILED, CANCELLED, EXPIRED)

@@ -12,7 +12,7 @@ import re
 from collections.abc import Collection, Iterable
 from typing import Final, TypeAlias
 
-from clusterkit.core.text import quoted
+from clusterkit.base.text import quoted
 from clusterkit.errors import ConfigError
 from clusterkit.jobs.model.records import QUEUE, JobRecord, queue_in
 from clusterkit.jobs.model.transitions import require

@@ -13,7 +13,7 @@ it has read. So only the current attempt can record an outcome.
 
 from typing import Any, NamedTuple
 
-from clusterkit.core.backoff import delay_after
+from clusterkit.base.backoff import delay_after
 from clusterkit.jobs.model.records import (
     AHEAD,
     CANCELLED,

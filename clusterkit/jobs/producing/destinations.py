@@ -21,7 +21,7 @@ from clusterkit.jobs.transactions import django, postgres
 from clusterkit.jobs.transactions.drivers import Driver
 from clusterkit.jobs.transactions.sending import Sender
 from clusterkit.runtime import entropy
-from clusterkit.store.store import Store
+from clusterkit.services.store.store import Store
 
 T = TypeVar("T")
 OnCommit: TypeAlias = Callable[[list[str]], object]

@@ -5,7 +5,7 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 from typing import Any, TypeVar
 
-from clusterkit.core.checks import Duration
+from clusterkit.base.checks import Duration
 from clusterkit.errors import UnknownJob
 from clusterkit.jobs.declaring.definition import check_stored_seconds
 from clusterkit.jobs.model.info import JobInfo

@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Unpack
 
+from clusterkit.core.values.payload import PayloadError, encode
 from clusterkit.errors import ConfigError, UnknownSchedule, UsageError, ValueUnreadable
 from clusterkit.jobs.declaring.declarations import ScheduleSettings, schedule_of
 from clusterkit.jobs.declaring.definition import JobType, check_int, check_name, job_type
@@ -26,7 +27,6 @@ from clusterkit.jobs.model.records import (
 from clusterkit.jobs.storage.schedule_table import ScheduleTable
 from clusterkit.jobs.storage.table import BATCH, JobTable
 from clusterkit.runtime import wall_time
-from clusterkit.values.payload import PayloadError, encode
 
 logger = logging.getLogger("clusterkit.jobs")
 

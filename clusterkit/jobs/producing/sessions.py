@@ -10,9 +10,9 @@ from collections.abc import Awaitable, Callable
 from importlib import import_module
 from typing import Any, TypeAlias
 
-from clusterkit.core.foreign_errors import add_note
+from clusterkit.base.foreign_errors import add_note
+from clusterkit.base.introspection.loops import running_loop
 from clusterkit.errors import OperationError
-from clusterkit.introspection.loops import running_loop
 from clusterkit.jobs import isolation
 from clusterkit.jobs.producing.destinations import Run, Transactional
 from clusterkit.jobs.producing.producer import Producer

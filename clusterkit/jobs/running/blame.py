@@ -14,7 +14,7 @@ success was other work:
 import asyncio
 from collections.abc import Hashable, Iterator
 
-from clusterkit.core.foreign_errors import cause_of
+from clusterkit.base.foreign_errors import cause_of
 from clusterkit.jobs.model.history import Blame, split_key, step_key
 from clusterkit.jobs.running.same_call import Description, Work
 from clusterkit.jobs.running.step_failures import chain_of, leaves_of, was_lost_from

@@ -8,8 +8,8 @@ from contextvars import ContextVar
 from importlib import import_module
 from typing import Any
 
-from clusterkit.core.contexts import contextmanager
-from clusterkit.introspection.loops import running_loop
+from clusterkit.base.contexts import contextmanager
+from clusterkit.base.introspection.loops import running_loop
 from clusterkit.runtime import in_thread, machine_time
 
 _thread = threading.local()

@@ -13,10 +13,11 @@ from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from clusterkit import hooks
-from clusterkit.core.foreign_errors import cause_of, name_of, text_of, trace_of
-from clusterkit.core.trackers import set_tag
+from clusterkit.base.foreign_errors import cause_of, name_of, text_of, trace_of
+from clusterkit.base.introspection.frames import without_modules
+from clusterkit.base.trackers import set_tag
+from clusterkit.core.kernel.turns import RUNS_SINCE
 from clusterkit.errors import ClusterError, MessageTooLarge
-from clusterkit.introspection.frames import without_modules
 from clusterkit.jobs import isolation
 from clusterkit.jobs.declaring.control import RetryJob, allowed_retries, judge
 from clusterkit.jobs.declaring.definition import JobType
@@ -27,7 +28,6 @@ from clusterkit.jobs.running.django import like_a_request
 from clusterkit.jobs.running.soft_limit import SoftLimit
 from clusterkit.jobs.running.steps import Steps, Suspended
 from clusterkit.jobs.running.stray_threads import ThreadWatch
-from clusterkit.kernel.turns import RUNS_SINCE
 from clusterkit.runtime import in_thread
 
 _MAX_ERROR, _MAX_TRACEBACK = 500, 6_000  # characters; with up to four bytes each they fit into `table.RESERVED`

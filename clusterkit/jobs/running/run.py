@@ -26,8 +26,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
-from clusterkit.core.foreign_errors import name_of
-from clusterkit.introspection.loops import running_loop
+from clusterkit.base.foreign_errors import name_of
+from clusterkit.base.introspection.loops import running_loop
+from clusterkit.base.system.logs import warn_once
+from clusterkit.core.kernel.turns import RUNS_SINCE
 from clusterkit.jobs.declaring.control import FailJob, SoftTimeout
 from clusterkit.jobs.model.history import Blame, End, Overview, Step, earliest_after
 from clusterkit.jobs.model.step_order import QUIET, StepOrder
@@ -38,9 +40,7 @@ from clusterkit.jobs.running.step_arguments import arguments_of, check_same, dig
 from clusterkit.jobs.running.step_failures import Packer, summary_of, unpack_failure
 from clusterkit.jobs.running.step_results import Results, failing_job
 from clusterkit.jobs.running.waits import Children, Sleep
-from clusterkit.kernel.turns import RUNS_SINCE
 from clusterkit.runtime import Tasks, wall_time
-from clusterkit.system.logs import warn_once
 
 logger = logging.getLogger("clusterkit.jobs")
 

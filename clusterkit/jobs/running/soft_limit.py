@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Generator
 from types import CodeType, FrameType, coroutine
 from typing import Any, TypeVar
 
-from clusterkit.introspection.frames import is_inside, stack_of
+from clusterkit.base.introspection.frames import is_inside, stack_of
 from clusterkit.jobs.declaring.control import SoftTimeout
 from clusterkit.runtime import is_simulated, machine_time
 

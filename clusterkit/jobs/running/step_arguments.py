@@ -20,10 +20,10 @@ from types import FunctionType, MethodType
 from typing import Any
 from uuid import UUID  # noqa: TID251 - only the class
 
+from clusterkit.core.values.stored import field_names
 from clusterkit.jobs.declaring.control import FailJob
 from clusterkit.jobs.model.history import Step
 from clusterkit.jobs.running.same_call import Work
-from clusterkit.values.stored import field_names
 
 _SHORT, _PIECE = 60, 1 << 20  # characters; a hash is longer than a short text
 _NUMBERS = frozenset({type(None), bool, int, float})

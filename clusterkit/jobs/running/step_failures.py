@@ -13,13 +13,13 @@ from contextlib import suppress
 from enum import Enum
 from typing import Any
 
-from clusterkit.core.foreign_errors import add_note, args_of, cause_of, name_of, set_cause, state_of, text_of
+from clusterkit.base.foreign_errors import add_note, args_of, cause_of, name_of, set_cause, state_of, text_of
+from clusterkit.core.values.exceptions.classes import builtin_base, describe, group_fields, make, stand_in
+from clusterkit.core.values.exceptions.tags import add_tags, pack_typed, remove_tags, unpack_typed
+from clusterkit.core.values.loaded_classes import all_classes, exception_at, find_class, home_of
+from clusterkit.core.values.payload import decode, encode
 from clusterkit.jobs.running.step_remains import Remains, pack_remains, unpack_remains
 from clusterkit.jobs.running.step_results import pack_by_class, unpack_by_class
-from clusterkit.values.exceptions.classes import builtin_base, describe, group_fields, make, stand_in
-from clusterkit.values.exceptions.tags import add_tags, pack_typed, remove_tags, unpack_typed
-from clusterkit.values.loaded_classes import all_classes, exception_at, find_class, home_of
-from clusterkit.values.payload import decode, encode
 
 _MAX_SIZE = 256 << 10  # bytes of values
 _MAX_TEXT = 4_000  # characters

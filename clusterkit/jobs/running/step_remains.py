@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from clusterkit.values.exceptions.tags import add_tags, remove_tags
+from clusterkit.core.values.exceptions.tags import add_tags, remove_tags
 
 _SECRET = re.compile("auth|cookie|credential|csrf|jwt|key|location|pass|secret|session|signature|token|xsrf")
 _RATE_LIMIT = re.compile("rate-?limit")  # as in x-ratelimit-reset-tokens

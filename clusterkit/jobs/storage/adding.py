@@ -15,8 +15,8 @@ from clusterkit.jobs.model.uniqueness import POINTERS, Pointer, Step, pointer_ke
 from clusterkit.jobs.storage.expiry import Expiry
 from clusterkit.jobs.storage.table import BATCH, JobTable, Stored, check_owner
 from clusterkit.runtime import entropy, gather_all, in_batches, wall_time
-from clusterkit.store.limits import unpack
-from clusterkit.store.table import Item
+from clusterkit.services.store.limits import unpack
+from clusterkit.services.store.table import Item
 
 _TIDY_INTERVAL, _TIDY_PER_KEY = 300.0, 0.02  # seconds between two looks at all pointers, and more for each that stays
 

@@ -14,10 +14,10 @@ written it.
 from hashlib import sha256
 from typing import NamedTuple
 
+from clusterkit.core.values.stored import pack_tree, parse_tree
 from clusterkit.errors import Conflict, ValueUnreadable
 from clusterkit.runtime import entropy, wall_time
-from clusterkit.store.store import Store
-from clusterkit.values.stored import pack_tree, parse_tree
+from clusterkit.services.store.store import Store
 
 STEP = "step/"
 """The prefix of all keys that belong to the steps of jobs."""

@@ -12,7 +12,7 @@ from clusterkit.jobs.model.cron import approval, approved, redefine
 from clusterkit.jobs.model.records import CRON, PROPOSED, SAVED, Declaration, ScheduleRecord, dump, job_key, load
 from clusterkit.jobs.storage.table import JobTable, Stored
 from clusterkit.runtime import wall_time
-from clusterkit.store.store import Store
+from clusterkit.services.store.store import Store
 
 
 class ScheduleTable:

@@ -17,9 +17,9 @@ from clusterkit.jobs.model.records import WAITING
 from clusterkit.jobs.model.times import TimePlace, time_rows
 from clusterkit.jobs.storage.log import JobLog
 from clusterkit.runtime import entropy, now, wall_time
-from clusterkit.store.sql import job_tables as sql
-from clusterkit.store.sql.database import Database
-from clusterkit.store.sql.job_tables import (
+from clusterkit.services.store.sql import job_tables as sql
+from clusterkit.services.store.sql.database import Database
+from clusterkit.services.store.sql.job_tables import (
     MAX_NEWEST,
     TIME_TABLES,
     Write,

@@ -8,8 +8,8 @@ from clusterkit.jobs.model.outbox import Row
 # The statements are made of constants, numbers, and a name that the server has quoted.
 # ruff: noqa: S608
 from clusterkit.jobs.transactions.drivers import AFTER_COMMIT
-from clusterkit.store.sql.database import Database
-from clusterkit.store.sql.postgres.outbox_table import OUTBOX_TABLE, OUTBOX_TABLE_NAME
+from clusterkit.services.store.sql.database import Database
+from clusterkit.services.store.sql.postgres.outbox_table import OUTBOX_TABLE, OUTBOX_TABLE_NAME
 
 NAME = "database"
 

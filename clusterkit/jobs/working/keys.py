@@ -3,13 +3,13 @@
 import logging
 from functools import partial
 
-from clusterkit.core.foreign_errors import name_of, text_of
+from clusterkit.base.foreign_errors import name_of, text_of
+from clusterkit.base.system.logs import warn_once
 from clusterkit.jobs.declaring.definition import JobType
 from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.records import JobRecord
 from clusterkit.jobs.running.context import storable
 from clusterkit.jobs.running.django import in_request_thread
-from clusterkit.system.logs import warn_once
 
 logger = logging.getLogger("clusterkit.jobs")
 

@@ -25,7 +25,7 @@ from clusterkit.jobs.model.records import RATE, load_holders
 from clusterkit.jobs.storage.rates import write_block
 from clusterkit.jobs.working.lease import ClusterLimit
 from clusterkit.runtime import Tasks, wall_time
-from clusterkit.store.store import Store
+from clusterkit.services.store.store import Store
 
 _MAX_UNANSWERED = 10_000  # tokens of one job name; the oldest are forgotten
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from clusterkit.errors import ClusterError
 from clusterkit.portal.keys import PortalKeys
 from clusterkit.runtime import wait_for_event
-from clusterkit.store.changes import KeyDeleted, KeyPut, Synced
+from clusterkit.services.store.changes import KeyDeleted, KeyPut, Synced
 
 _RETRY = 0.5  # seconds
 logger = logging.getLogger("clusterkit.scheduler")

@@ -35,16 +35,16 @@ from typing import Any, NamedTuple
 
 import psutil
 
-from clusterkit.disk.local_group import LockedFile
-from clusterkit.disk.replacing import replace_file
+from clusterkit.base.system import keeper
+from clusterkit.base.system.forks import keep_from_children
+from clusterkit.core.disk.local_group import LockedFile
+from clusterkit.core.disk.replacing import replace_file
 from clusterkit.errors import StateError
 from clusterkit.portal.scheduler import guard
 from clusterkit.portal.scheduler.guard import SavedState, SavedWorker, is_running, read_state, signal_group, started_at
 from clusterkit.portal.scheduler.records import fault_of_id
 from clusterkit.portal.scheduler.tasks import Task
 from clusterkit.runtime import machine_time
-from clusterkit.system import keeper
-from clusterkit.system.forks import keep_from_children
 
 LOG_SIZE = 10 << 20  # bytes of a log, and the same again for its older part
 MAX_LOGS = 200  # log files that are kept for workers that are no longer running

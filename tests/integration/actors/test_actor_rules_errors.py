@@ -215,8 +215,8 @@ def test_unpacking_a_remote_exception_imports_no_module() -> None:
     """In a process of its own, where `wave` is not imported yet."""
     program = (
         "import sys\n"
-        "from clusterkit.kernel.exceptions import unpack_exception\n"
-        "from clusterkit.values.payload import encode\n"
+        "from clusterkit.core.kernel.exceptions import unpack_exception\n"
+        "from clusterkit.core.values.payload import encode\n"
         "told = {'type': 'wave:Error', 'text': 'x', 'traceback': '', 'args': [], 'attrs': {}}\n"
         "error = unpack_exception(encode(told))\n"
         "assert type(error).__name__ == 'RemoteError', error\n"

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from clusterkit import ActorStopped, Child, GenServer, Node, NoSuchServer, Ref, Stop, Supervisor, call, cast
-from clusterkit.kernel.address import Address
+from clusterkit.core.kernel.address import Address
 from tests.conftest import NodeFactory, eventually
 
 

@@ -33,7 +33,7 @@ from clusterkit import (
     cast,
     on,
 )
-from clusterkit.transport.base import Stream
+from clusterkit.core.transport.base import Stream
 from tests.conftest import NodeFactory, eventually
 
 pytestmark = pytest.mark.quick

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from clusterkit import GenServer, LinkDown, call
-from clusterkit.kernel.exceptions import pack_exception, unpack_exception
+from clusterkit.core.kernel.exceptions import pack_exception, unpack_exception
 from tests.conftest import NodeFactory
 from tests.integration.actors.actor_locations import place_of
 from tests.integration.actors.real_errors import CASES, fail, prepare
@@ -96,7 +96,7 @@ async def test_200_exception_types_arrive_with_their_text_and_attributes(
 
 BANK = """
 import sys
-from clusterkit.kernel.exceptions import pack_exception, unpack_exception
+from clusterkit.core.kernel.exceptions import pack_exception, unpack_exception
 
 
 class NoFunds(Exception):

@@ -7,7 +7,7 @@ import pytest
 from numpy.typing import NDArray
 
 from clusterkit import GenServer, call
-from clusterkit.values.codecs.singles import marked_array
+from clusterkit.core.values.codecs.singles import marked_array
 from tests.conftest import NodeFactory
 
 

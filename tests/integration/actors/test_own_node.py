@@ -20,8 +20,8 @@ from clusterkit import (
     call,
     cast,
 )
-from clusterkit.admin.sending import call_actor
-from clusterkit.system.logs import PROCESS_WARNINGS
+from clusterkit.base.system.logs import PROCESS_WARNINGS
+from clusterkit.node.admin.sending import call_actor
 from clusterkit.testing import LocalCluster
 
 pytestmark = pytest.mark.quick

@@ -15,7 +15,7 @@ import pytest
 from pydantic import BaseModel
 
 from clusterkit import GenServer, NoReply, Stop, UnsupportedPayload, call, cast, on, register_type
-from clusterkit.admin.sending import call_actor
+from clusterkit.node.admin.sending import call_actor
 from clusterkit.testing import isolated
 from tests.conftest import NodeFactory, eventually
 from tests.integration.actors.actor_locations import Place, place_of

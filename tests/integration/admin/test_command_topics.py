@@ -1,9 +1,9 @@
 """The command ``topics`` of the command server."""
 
 from clusterkit import Node
-from clusterkit.admin.topics import MAX_SUBSCRIBERS, MAX_TOPICS, describe_topics
 from clusterkit.cli.commands.topics import show_topics
-from clusterkit.values.payload import encode
+from clusterkit.core.values.payload import encode
+from clusterkit.node.admin.topics import MAX_SUBSCRIBERS, MAX_TOPICS, describe_topics
 from tests.conftest import eventually
 
 COOKIE = "the cookie of this test"

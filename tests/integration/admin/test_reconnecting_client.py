@@ -3,8 +3,8 @@
 import pytest
 
 from clusterkit import Node
-from clusterkit.admin.reconnecting import ReconnectingClient
 from clusterkit.errors import AuthFailed, NodeDown
+from clusterkit.node.admin.reconnecting import ReconnectingClient
 
 COOKIE = "the cookie of the reconnecting client"
 

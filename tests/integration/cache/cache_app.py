@@ -9,9 +9,9 @@ from random import Random
 from typing import Any
 
 from clusterkit import ClusterError, GenServer, Node, call
-from clusterkit.cache.group import CacheGroup
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
 from clusterkit.runtime import now
+from clusterkit.services.cache.group import CacheGroup
 
 SOURCE = "observer"
 """The node that has the source."""

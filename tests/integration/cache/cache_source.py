@@ -7,7 +7,7 @@ from itertools import count
 from typing import Any
 
 from clusterkit import Config, Node
-from clusterkit.cache.group import CacheGroup
+from clusterkit.services.cache.group import CacheGroup
 from clusterkit.testing import SimCluster
 from tests.conftest import eventually
 

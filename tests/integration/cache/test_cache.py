@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from clusterkit import CallTimeout, ConfigError, NameInUse, Node, UsageError
-from clusterkit.cache.group import CacheGroup
-from clusterkit.cache.results import Fetched
+from clusterkit.core.kernel.turns import deadline
 from clusterkit.errors import LoadFailed, UnknownKey
-from clusterkit.kernel.turns import deadline
 from clusterkit.runtime import now
+from clusterkit.services.cache.group import CacheGroup
+from clusterkit.services.cache.results import Fetched
 from tests.conftest import COOKIE, NodeFactory, eventually
 from tests.integration.cache.cache_source import Pick, Source, caches, groups_of, owned, owned_many
 

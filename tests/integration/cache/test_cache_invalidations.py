@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from clusterkit import Config, Node
-from clusterkit.cache import invalidations, peers
-from clusterkit.cache.group import CacheGroup
-from clusterkit.cache.results import Fetched, Invalidated
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
 from clusterkit.errors import LoadFailed
+from clusterkit.services.cache import invalidations, peers
+from clusterkit.services.cache.group import CacheGroup
+from clusterkit.services.cache.results import Fetched, Invalidated
 from clusterkit.testing import SimCluster
 from tests.integration.cache.cache_source import Caches, Source, caches, owned, owned_many
 

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from clusterkit import ConfigError, Node
-from clusterkit.cache.group import CacheGroup
-from clusterkit.cache.results import Fetched
 from clusterkit.errors import LoadFailed, UnknownKey, UnsupportedPayload, UsageError
+from clusterkit.services.cache.group import CacheGroup
+from clusterkit.services.cache.results import Fetched
 from tests.conftest import QUICK, NodeFactory, eventually
 from tests.integration.cache.cache_source import Source, groups_of, owned, serving
 
@@ -372,7 +372,7 @@ async def test_closing_a_group_cancels_running_loads(node: Node) -> None:
 HANGS = """
 import asyncio, time
 from clusterkit import Node
-from clusterkit.cache.group import CacheGroup
+from clusterkit.services.cache.group import CacheGroup
 
 async def main():
     async with Node("a@127.0.0.1:0", cookie="the cookie of all tests") as node:

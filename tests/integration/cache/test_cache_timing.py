@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from clusterkit import CallTimeout, Config, Node
-from clusterkit.cache.group import CacheGroup
-from clusterkit.cache.results import Fetched
 from clusterkit.errors import LoadFailed, UnknownKey
+from clusterkit.services.cache.group import CacheGroup
+from clusterkit.services.cache.results import Fetched
 from clusterkit.testing import SimCluster
 from tests.integration.cache.cache_source import Pick, Source, caches, owned, owned_many
 

@@ -16,12 +16,12 @@ import pytest
 from starlette.applications import Starlette
 from starlette.routing import Mount
 
-from clusterkit.cache.group import CacheGroup
-from clusterkit.cache.web import cache_app
+from clusterkit.base.identity import NodeId
 from clusterkit.cli.run.http import HttpServer
-from clusterkit.core.identity import NodeId
+from clusterkit.core.values.payload import decode
 from clusterkit.errors import ConfigError
-from clusterkit.values.payload import decode
+from clusterkit.services.cache.group import CacheGroup
+from clusterkit.services.cache.web import cache_app
 from tests.conftest import QUICK, NodeFactory, eventually
 from tests.integration.cache.http_front import VALUES, load, say, serve
 

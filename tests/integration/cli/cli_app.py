@@ -3,7 +3,7 @@
 from typing import Any
 
 from clusterkit import GenServer, Node, on
-from clusterkit.cache.group import CacheGroup
+from clusterkit.services.cache.group import CacheGroup
 
 
 class Greeter(GenServer):

@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 from clusterkit import GenServer, Node, UnknownKey, on
-from clusterkit.cache.group import CacheGroup
+from clusterkit.services.cache.group import CacheGroup
 
 
 class Clerk(GenServer):

@@ -11,10 +11,10 @@ import pytest
 import trustme
 
 from clusterkit import Node
-from clusterkit.admin.status import access_rows as status_access
-from clusterkit.admin.status.problems import Thresholds
-from clusterkit.transport.tcp import TcpNetwork
-from clusterkit.transport.tls import TLS
+from clusterkit.core.transport.tcp import TcpNetwork
+from clusterkit.core.transport.tls import TLS
+from clusterkit.node.admin.status import access_rows as status_access
+from clusterkit.node.admin.status.problems import Thresholds
 from tests.conftest import COOKIE, QUICK
 from tests.integration.cli.test_status import look, row, states
 from tests.support.etcd import run_members

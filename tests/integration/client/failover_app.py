@@ -6,9 +6,9 @@ from pathlib import Path
 
 import clusterkit.sync
 from clusterkit import Conflict, Node, connect
+from clusterkit.core.transport.tcp import TcpNetwork
 from clusterkit.portal import Portal, PortalClient
 from clusterkit.testing.child import report
-from clusterkit.transport.tcp import TcpNetwork
 
 KEYS = 4  # of each kind, for each way in
 

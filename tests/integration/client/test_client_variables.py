@@ -4,8 +4,8 @@ import pytest
 import trustme
 
 from clusterkit import Config, ConfigError, Node, connect, sync
+from clusterkit.base.system.logs import PROCESS_WARNINGS
 from clusterkit.contrib.access import Access
-from clusterkit.system.logs import PROCESS_WARNINGS
 from tests.integration.support.web_servers import isolate_group
 from tests.support.nodes import COOKIE, QUICK
 

@@ -7,7 +7,7 @@ import pytest
 
 from clusterkit import Conflict, KeyPut, Node, NoQuorum, connect
 from clusterkit.portal import Portal, PortalClient
-from clusterkit.store.protocol.tickets import SharedWrite
+from clusterkit.services.store.protocol.tickets import SharedWrite
 from clusterkit.testing import ChaosProxy
 from tests.support.nodes import COOKIE
 from tests.support.postgres import database_name, run_postgres

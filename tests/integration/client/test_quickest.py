@@ -5,7 +5,7 @@ import gc
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
-from clusterkit.client.connector import Connector
+from clusterkit.node.client.connector import Connector
 from clusterkit.runtime import Tasks
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from clusterkit.contrib import pieces
 from clusterkit.contrib.django import Cache, values
-from clusterkit.store.store import Store
+from clusterkit.services.store.store import Store
 from tests.support.nodes import QUICK, eventually
 
 SIZE = 1_100_000

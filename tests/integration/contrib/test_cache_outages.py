@@ -6,7 +6,7 @@ import pytest
 
 from clusterkit import ConfigError, MessageTooLarge, NodeDown, NoQuorum
 from clusterkit.contrib.django import Cache, outages, values
-from clusterkit.store.store import Store
+from clusterkit.services.store.store import Store
 from tests.support.nodes import QUICK, eventually
 
 

@@ -16,7 +16,7 @@ from clusterkit.contrib.access import Access
 from clusterkit.contrib.channels import ChannelLayer
 from clusterkit.contrib.django import Cache
 from clusterkit.contrib.socketio import Manager
-from clusterkit.disk.local_group import LocalGroup
+from clusterkit.core.disk.local_group import LocalGroup
 from clusterkit.sync.servers import runs_web_server
 from clusterkit.testing.ports import hold_port
 from tests.integration.support.dead_port import DEAD_ADDRESS

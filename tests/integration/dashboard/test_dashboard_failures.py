@@ -250,7 +250,7 @@ async def test_no_list_is_cut_in_silence_and_a_lost_member_is_named(tmp_path, mo
         await go(page, "overview")
         processes = await stack.enter_async_context(Processes())
         given = {"config": {}, "cookie": COOKIE, "storage": {}, "seed": nodes[0].id.address}
-        doomed = await processes.start("c", "tests.integration.storages.lock_holder:hold", given)
+        doomed = await processes.start("c", "tests.integration.locks.sql.lock_holder:hold", given)
         await shows(page, "up", "[aria-label=Members] [data-key=c]")
         doomed.kill()
         await shows(page, "1 member lost", ".verdict.warn")

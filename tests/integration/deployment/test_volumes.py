@@ -6,7 +6,7 @@ import stat
 import pytest
 
 from clusterkit import Node, StateError
-from clusterkit.disk.local_group import close_again, running_nodes
+from clusterkit.core.disk.local_group import close_again, running_nodes
 
 
 def mount(volume):

@@ -39,7 +39,7 @@ ELSEWHERE = {
     "# blog/": "integration/docs/test_flask_page.py",
     "# api/": "integration/docs/test_flask_page.py",
     "# migrations/env.py": "integration/docs/test_flask_page.py",
-    "# game/": "integration/frameworks/test_recipes.py",
+    "# game/": "integration/runtime/test_recipes.py",
     "# shop/": "integration/contrib/test_django_workers.py",
     "os.environ.pop(name, None)": "integration/docs/test_desk_pages.py",
     'if "node" in globals()': "integration/docs/test_desk_pages.py",

@@ -66,7 +66,9 @@ async def test_only_the_recipe_is_exact_in_a_ring(cls, is_exact, monkeypatch):
         if node.id.name != "a":
             serve(node, cls)
 
-    monkeypatch.setattr("clusterkit.store.client.places.PARTITIONS", 5)  # moving all 256 would take most of the time
+    monkeypatch.setattr(
+        "clusterkit.services.store.routing.places.PARTITIONS", 5
+    )  # moving all 256 would take most of the time
     wrong = []
     async with SimCluster(4, app=app, conditions=Conditions(0.001, 0.001)) as sim:
         for name in "bcd":

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clusterkit.store.named_storage import IMPLIED
+from clusterkit.services.store.named_storage import IMPLIED
 
 
 @pytest.fixture(autouse=True)

@@ -14,7 +14,7 @@ from typing import cast
 import pytest
 
 from clusterkit import Node, NoOffer, ServiceOffline, ServiceOnline
-from clusterkit.registry.offers import ServiceEvent
+from clusterkit.services.registry.offers import ServiceEvent
 from examples.find_services.role import meet
 from examples.find_services.run import NODES, Game, until
 from tests.conftest import COOKIE, eventually

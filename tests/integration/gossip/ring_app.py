@@ -24,10 +24,10 @@ from clusterkit import (
     Node,
     call,
 )
-from clusterkit.gossip.liveness.detector import FailureDetector
-from clusterkit.gossip.liveness.events import Accuse, Effect, Event
-from clusterkit.gossip.protocol.messages import FullState, unpack
-from clusterkit.gossip.replication.entry import resolve
+from clusterkit.core.gossip.liveness.detector import FailureDetector
+from clusterkit.core.gossip.liveness.events import Accuse, Effect, Event
+from clusterkit.core.gossip.protocol.messages import FullState, unpack
+from clusterkit.core.gossip.replication.entry import resolve
 from clusterkit.runtime import environment, now
 from clusterkit.testing.child import report
 

@@ -9,8 +9,8 @@ from contextlib import AsyncExitStack
 import pytest
 
 from clusterkit import AlreadyInRing, Config, Node, NoQuorum
-from clusterkit.disk.local_group import LocalGroup, running_nodes
-from clusterkit.gossip.groups import addresses, group
+from clusterkit.core.disk.local_group import LocalGroup, running_nodes
+from clusterkit.core.gossip.groups import addresses, group
 from clusterkit.runtime import resolve
 from clusterkit.testing.ports import hold_port
 from tests.support.nodes import COOKIE, eventually

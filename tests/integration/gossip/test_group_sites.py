@@ -11,9 +11,9 @@ from contextlib import closing
 import pytest
 
 from clusterkit import ConfigError, NoQuorum
-from clusterkit.disk.local_group import LockedFile
-from clusterkit.disk.sites import Program, Site, SiteFile
-from clusterkit.gossip.groups import site_check
+from clusterkit.core.disk.local_group import LockedFile
+from clusterkit.core.disk.sites import Program, Site, SiteFile
+from clusterkit.core.gossip.groups import site_check
 from tests.integration.support.group_workers import Workers, contents, read_line, wait_until_replicated
 from tests.support.nodes import eventually
 

@@ -6,7 +6,7 @@ import signal
 import pytest
 
 from clusterkit import NoQuorum
-from clusterkit.store.named_storage import IMPLIED
+from clusterkit.services.store.named_storage import IMPLIED
 from tests.integration.support.group_workers import (
     TIMEOUT,
     Workers,

@@ -145,9 +145,9 @@ def test_a_process_agrees_with_a_runner_that_imports_clusterkit_later(tmp_path):
 import subprocess, sys
 
 def test_folder():
-    program = "from clusterkit.disk.local_dir import local_dir; print(local_dir())"
+    program = "from clusterkit.core.disk.local_dir import local_dir; print(local_dir())"
     of_child = subprocess.check_output([sys.executable, "-c", program], text=True).strip()
-    from clusterkit.disk.local_dir import local_dir
+    from clusterkit.core.disk.local_dir import local_dir
     assert of_child == local_dir() != ""
 """
     )

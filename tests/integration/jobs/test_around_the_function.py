@@ -13,7 +13,7 @@ from functools import partial
 import pytest
 
 from clusterkit import ConfigError, FailJob, Fence, Node, RetryJob, UsageError, current_job, hooks, job
-from clusterkit.system.logs import PROCESS_WARNINGS
+from clusterkit.base.system.logs import PROCESS_WARNINGS
 from clusterkit.web import lifespan
 from tests.conftest import eventually
 

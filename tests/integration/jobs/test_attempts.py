@@ -13,8 +13,8 @@ from datetime import timedelta
 import pytest
 
 from clusterkit import ConfigError, GenServer, JobFailed, UsageError, call, current_job, hooks, job
+from clusterkit.core.processes.nursery import ChildSockets
 from clusterkit.jobs import FailJob, RetryJob
-from clusterkit.processes.nursery import ChildSockets
 from tests.conftest import eventually
 
 WAIT = 60.0

@@ -22,8 +22,8 @@ import psutil
 import pytest
 
 from clusterkit import ConfigError, JobFailed, Node, current_job, hooks, job
-from clusterkit.processes.nursery import Nursery
-from clusterkit.system.forks import open_descriptors
+from clusterkit.base.system.forks import open_descriptors
+from clusterkit.core.processes.nursery import Nursery
 from tests.certificates import Authority
 from tests.conftest import COOKIE, QUICK, eventually
 

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from clusterkit import Config, GenServer, Node, alarm, call
-from clusterkit.keyed.model.snapshot import ActorSnapshot, Alarm, pack_snapshot
 from clusterkit.runtime import wall_time
+from clusterkit.services.keyed.model.snapshot import ActorSnapshot, Alarm, pack_snapshot
 
 LIMIT = 50  # the default of max_overdue
 

@@ -11,10 +11,10 @@ import pytest
 import trustme
 
 from clusterkit import Config, ConfigError, Node, NoQuorum
-from clusterkit.locks import etcd_transport
-from clusterkit.locks.etcd import _AT_ONCE, EtcdRegisters
-from clusterkit.locks.etcd_gateway import EtcdGateway
-from clusterkit.locks.session import register_of
+from clusterkit.services.locks import etcd_transport
+from clusterkit.services.locks.etcd import _AT_ONCE, EtcdRegisters
+from clusterkit.services.locks.etcd_gateway import EtcdGateway
+from clusterkit.services.locks.session import register_of
 from clusterkit.testing.ports import hold_port
 from tests.conftest import COOKIE
 from tests.support.etcd import TIMEOUT, run_etcd, run_members

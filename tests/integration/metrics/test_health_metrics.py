@@ -7,8 +7,8 @@ import pytest
 import trustme
 
 from clusterkit import TLS, Config, Node, job
-from clusterkit.admin.status.health import job_problems
 from clusterkit.metrics import NodeCollector
+from clusterkit.node.admin.status.health import job_problems
 from tests.conftest import COOKIE, eventually
 from tests.integration.cli.test_status import look
 from tests.integration.support.web_servers import isolate_group

@@ -18,7 +18,7 @@ from multiprocessing.process import BaseProcess
 import pytest
 
 from clusterkit import CallTimeout, Config, GenServer, Node, Timers, UsageError, call
-from clusterkit.disk.state_file import StateFile
+from clusterkit.core.disk.state_file import StateFile
 from tests.integration.support.viewer import Viewer
 from tests.support.nodes import COOKIE, eventually
 

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from clusterkit.disk.state_file import Saved, StateFile
+from clusterkit.core.disk.state_file import Saved, StateFile
 from clusterkit.errors import StateError
 
 WALL = 1_767_225_600_000  # ms; the clock stands still, so that incarnations differ by the file alone

@@ -16,9 +16,9 @@ from pathlib import Path
 
 from clusterkit import CacheGroup, ClusterError, Config, GenServer, LocalStore, Node, alarm, call, connect, job
 from clusterkit.runtime import failed_tasks
-from clusterkit.store import local
-from clusterkit.store.exclusive_file import Database
-from clusterkit.store.replication import journal
+from clusterkit.services.store import local
+from clusterkit.services.store.exclusive_file import Database
+from clusterkit.services.store.replication import journal
 
 COOKIE = "a secret of 16 bytes or more"
 SECONDS = 4.0  # of the fault

@@ -16,9 +16,9 @@ pytestmark = pytest.mark.slow
 FIRST_USES = """
 import asyncio, sys
 from clusterkit import Config, Node, job
-from clusterkit.locks.places import _open_etcd
-from clusterkit.store.sql.opening import _import_postgres
-from clusterkit.system.forks import no_fork
+from clusterkit.services.locks.places import _open_etcd
+from clusterkit.services.store.sql.opening import _import_postgres
+from clusterkit.base.system.forks import no_fork
 
 @job(name="mail")
 def mail(): ...

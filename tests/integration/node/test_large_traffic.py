@@ -3,7 +3,7 @@
 import pytest
 
 from clusterkit import Node
-from clusterkit.core.previous_release import OLDEST
+from clusterkit.base.previous_release import OLDEST
 from clusterkit.testing.processes import Processes
 from tests.integration.node.large_traffic import Mirror, config
 from tests.integration.support.store_members import release_environment, unpack_previous

@@ -13,14 +13,14 @@ from unittest.mock import AsyncMock
 import pytest
 
 from clusterkit import Config, GenServer, LocalStore, Node, NoQuorum, StateError, StoreError, call, connect
-from clusterkit.disk.state_file import StateFile
-from clusterkit.gossip import state_directory
-from clusterkit.locks.voter_file import FILE, VoterFile
+from clusterkit.core.disk.state_file import StateFile
+from clusterkit.core.gossip import state_directory
 from clusterkit.runtime import failed_tasks, resolve
-from clusterkit.store import local
-from clusterkit.store.replication import journal
-from clusterkit.store.replication.replica_file import ReplicaFile
-from clusterkit.store.sql import sqlite
+from clusterkit.services.locks.voter_file import FILE, VoterFile
+from clusterkit.services.store import local
+from clusterkit.services.store.replication import journal
+from clusterkit.services.store.replication.replica_file import ReplicaFile
+from clusterkit.services.store.sql import sqlite
 from tests.integration.node import shortage_app
 from tests.integration.support.group_workers import Workers, holds_directory, wait_until_replicated
 from tests.support.marks import long

@@ -11,10 +11,10 @@ from clusterkit import LocalStore, Node, NoQuorum, StoreError
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.group import find_node
 from clusterkit.cli.commands.status import show_status
-from clusterkit.disk.sqlite import SqliteFile
+from clusterkit.core.disk.sqlite import SqliteFile
 from clusterkit.runtime import Tasks, failed_tasks
-from clusterkit.store import exclusive_file
-from clusterkit.store.exclusive_file import Database
+from clusterkit.services.store import exclusive_file
+from clusterkit.services.store.exclusive_file import Database
 from clusterkit.testing.ports import hold_port
 from tests.integration.cli.test_status import look, row, states
 from tests.support.nodes import COOKIE, QUICK, eventually

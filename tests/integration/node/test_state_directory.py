@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from clusterkit.core.identity import draw_incarnation
-from clusterkit.disk.state_file import Saved, StateFile
+from clusterkit.base.identity import draw_incarnation
+from clusterkit.core.disk.state_file import Saved, StateFile
 from clusterkit.errors import StateError
 from tests.integration.node import saving_app
 from tests.integration.node.saving_app import SIZE, WALL, content

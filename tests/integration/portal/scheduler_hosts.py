@@ -8,7 +8,7 @@ from clusterkit.cli.run.http import HttpServer
 from clusterkit.portal.keys import StoreKeys
 from clusterkit.portal.scheduler import Agent, Task, Transfer
 from clusterkit.portal.scheduler.web import transfer_app
-from clusterkit.store.local import LocalStore
+from clusterkit.services.store.local import LocalStore
 
 LEASE = 60.0  # seconds: a busy machine must not look like a dead one
 

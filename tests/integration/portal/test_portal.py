@@ -10,14 +10,14 @@ import msgpack
 import pytest
 
 from clusterkit import LocalStore
+from clusterkit.core.values.segments import MESSAGE_EXT
 from clusterkit.errors import ConfigError, ListenError, UsageError, ValueUnreadable
 from clusterkit.portal import Portal, PortalClient
 from clusterkit.portal.frames import HEADER, Frames, frame
 from clusterkit.portal.keys import StoreKeys
 from clusterkit.portal.messages import PortalMessage, pack, proto, unpack
 from clusterkit.runtime import in_thread
-from clusterkit.store.changes import KeyPut, Synced
-from clusterkit.values.segments import MESSAGE_EXT
+from clusterkit.services.store.changes import KeyPut, Synced
 from tests.certificates import Authority
 from tests.conftest import NodeFactory, eventually
 
@@ -161,7 +161,7 @@ async def test_a_watch_sends_the_fields_of_an_object_whose_class_is_unknown(
         ):
             assert [await anext(watch) for watch in (changes, here, own)] == [Synced()] * 3
             with monkeypatch.context() as patch:
-                patch.setattr("clusterkit.store.limits.encode_stored", lambda *_: packed)
+                patch.setattr("clusterkit.services.store.limits.encode_stored", lambda *_: packed)
                 version = await served.put("cart", [None])
             assert await anext(changes) == await anext(here) == KeyPut("cart", '{"pears": 2}', version)
             with pytest.raises(ValueUnreadable):
@@ -172,7 +172,7 @@ async def test_a_watch_skips_a_value_that_cannot_be_decoded(
     client: Client, store: LocalStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr("clusterkit.store.local.pack", lambda _: b"\xd4\x63\x00")  # an unknown extension type
+        patch.setattr("clusterkit.services.store.local.pack", lambda _: b"\xd4\x63\x00")  # an unknown extension type
         await store.put("a", None)
     await store.put("b", "readable")
     assert (await client.ask(proto.WatchRequest(id=1))).item.key == "b"

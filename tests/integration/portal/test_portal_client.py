@@ -7,10 +7,10 @@ from contextlib import AsyncExitStack
 import pytest
 
 from clusterkit import KeyDeleted, KeyPut, LocalStore, Synced
+from clusterkit.core.transport.base import Stream
 from clusterkit.errors import ConfigError, Conflict, MessageTooLarge, PortalDown, UsageError
 from clusterkit.portal import Portal, PortalClient, PortalItem, PortalKeys, StoreKeys
 from clusterkit.testing.network import World
-from clusterkit.transport.base import Stream
 from tests.certificates import Authority
 from tests.conftest import NodeFactory
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from clusterkit import KeyPut
+from clusterkit.core.transport.tls import TLS
 from clusterkit.portal import PortalClient
-from clusterkit.transport.tls import TLS
 from tests.certificates import Authority
 from tests.conftest import eventually
 from tests.integration.cli.test_cli import COMMAND, cli, environment

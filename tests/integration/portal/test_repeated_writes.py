@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from clusterkit import LocalStore
+from clusterkit.core.transport.tcp import TcpNetwork
 from clusterkit.errors import NoQuorum
 from clusterkit.portal import Portal, PortalClient, recent_writes
 from clusterkit.portal.link import Calls, Portals
 from clusterkit.portal.messages import proto
 from clusterkit.runtime import Tasks
-from clusterkit.transport.tcp import TcpNetwork
 from tests.conftest import eventually
 from tests.integration.portal.test_portal_command import Starter, _start  # noqa: F401 - a fixture
 

@@ -4,10 +4,10 @@ import asyncio
 from typing import Any
 
 from clusterkit.errors import ClusterError
-from clusterkit.node import Node
-from clusterkit.registry.offers import Offer, ServiceChanged, ServiceEvent, ServiceOffline, ServiceOnline
-from clusterkit.registry.services import ServiceStream
+from clusterkit.node.node import Node
 from clusterkit.runtime import Tasks, now
+from clusterkit.services.registry.offers import Offer, ServiceChanged, ServiceEvent, ServiceOffline, ServiceOnline
+from clusterkit.services.registry.services import ServiceStream
 from clusterkit.testing.child import report
 from tests.integration.gossip.ring_app import Obeyed, OtherClock, join
 

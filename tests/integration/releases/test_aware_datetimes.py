@@ -11,7 +11,7 @@ import pytest
 from pydantic import AwareDatetime
 
 from clusterkit import GenServer, Node, call, job
-from clusterkit.core.previous_release import ALL_LINKS
+from clusterkit.base.previous_release import ALL_LINKS
 from clusterkit.testing import SimCluster, simulate
 from tests.conftest import COOKIE
 from tests.integration.support.store_members import release_environment, unpack_previous

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from clusterkit import Node
-from clusterkit.core.previous_release import OLDEST
+from clusterkit.base.previous_release import OLDEST
 from clusterkit.testing.processes import Processes
 from tests.integration.releases import typed_traffic
 from tests.integration.releases.typed_traffic import CONFIG, Desk, Order, orders, set_up

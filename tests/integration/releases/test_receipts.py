@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from clusterkit import IdReused, ResultLost
-from clusterkit.kernel.turns import RUNS_SINCE
-from clusterkit.keyed.model.snapshot import ActorSnapshot, Alarm, pack_snapshot
+from clusterkit.core.kernel.turns import RUNS_SINCE
 from clusterkit.runtime import wall_time
+from clusterkit.services.keyed.model.snapshot import ActorSnapshot, Alarm, pack_snapshot
 from tests.integration.releases.receipt_app import Account, Payment, member
 from tests.integration.support.store_members import run_release, unpack_previous
 

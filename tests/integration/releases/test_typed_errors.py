@@ -2,8 +2,8 @@
 
 import json
 
+from clusterkit.core.kernel.exceptions import pack_exception, unpack_exception
 from clusterkit.jobs.running.step_failures import Packer, unpack_failure
-from clusterkit.kernel.exceptions import pack_exception, unpack_exception
 from tests.integration.support.store_members import run_release, unpack_previous
 from tests.unit.values.error_samples import VALUES, declined
 
@@ -11,7 +11,7 @@ READER = """
 import json, sys
 from pathlib import Path
 from clusterkit.jobs.running.step_failures import Packer, unpack_failure
-from clusterkit.kernel.exceptions import pack_exception, unpack_exception
+from clusterkit.core.kernel.exceptions import pack_exception, unpack_exception
 from tests.unit.values.error_samples import VALUES, declined
 
 def shown(error):

@@ -1,11 +1,11 @@
-"""The storages of tests/integration/storages, and rings of processes on them."""
+"""The storages of tests/integration/store/sql, and rings of processes on them."""
 
 from contextlib import AsyncExitStack
 
 import pytest
 
 from tests.integration.shards.servers import Servers
-from tests.integration.storages.conftest import _own_group, database, make_storage  # noqa: F401 - fixtures
+from tests.integration.store.sql.conftest import _own_group, database, make_storage  # noqa: F401 - fixtures
 from tests.integration.support.store_members import member_processes
 from tests.support.postgres import run_postgres
 

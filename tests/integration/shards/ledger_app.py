@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 
 from clusterkit import GenServer, Node, Shard, Shards, call
-from tests.integration.children.child_app import hold_interpreter
+from tests.integration.node.children.child_app import hold_interpreter
 
 
 class Ledger(Shard[list[str]]):

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from clusterkit import connect
-from clusterkit.store.sql.database import Database
+from clusterkit.services.store.sql.database import Database
 from tests.integration.shards.ledger_app import Ledger, open_everywhere
 from tests.support.nodes import QUICK
 

@@ -1,7 +1,7 @@
 """The members without seeds that test_first_start.py runs in child processes."""
 
 from clusterkit import Config, Node
-from clusterkit.gossip import evidence
+from clusterkit.core.gossip import evidence
 from clusterkit.testing.child import report
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from clusterkit import Config, GenServer, Node, call
-from clusterkit.gossip import evidence
+from clusterkit.core.gossip import evidence
 from clusterkit.testing import LocalCluster, ProcessCluster, Processes, isolated, ports
 from tests.integration.support.group_workers import wait_until_replicated
 from tests.support.nodes import COOKIE, eventually

@@ -5,13 +5,13 @@ import subprocess
 import sys
 from pathlib import Path
 
-from clusterkit.store.file import StoreFile
-from clusterkit.store.limits import unpack
+from clusterkit.services.store.file import StoreFile
+from clusterkit.services.store.limits import unpack
 from tests.support import forked
 
 WRITE = """
 import asyncio, sys
-from clusterkit.store.local import LocalStore
+from clusterkit.services.store.local import LocalStore
 
 async def write(store, caller):
     while True:
@@ -29,7 +29,7 @@ STRICT = sys.executable, "-W", "error", "-W", "ignore:This process:DeprecationWa
 FORK = """
 import asyncio, os, sys
 from clusterkit.errors import UsageError
-from clusterkit.store.local import LocalStore
+from clusterkit.services.store.local import LocalStore
 
 async def main():
     async with LocalStore(sys.argv[1]) as store:
@@ -48,7 +48,7 @@ asyncio.run(main())
 
 FORK_AND_EXIT = """
 import os, sys
-from clusterkit.store.file import StoreFile
+from clusterkit.services.store.file import StoreFile
 
 file = StoreFile.open(sys.argv[1])
 file.write({}, 1, 0.0)

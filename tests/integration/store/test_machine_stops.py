@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from clusterkit import GenServer, NoQuorum, call
-from clusterkit.store.replication import handover
+from clusterkit.services.store.replication import handover
 from tests.integration.support.group_workers import (
     TIMEOUT,
     Workers,

@@ -7,9 +7,9 @@ from functools import partial
 import pytest
 
 from clusterkit import ConfigError, KeyDeleted, KeyPut, Node, Resynced, StoreConflict, StoreStatus, Synced, UsageError
-from clusterkit.store.changes import StoreEvent
-from clusterkit.store.client import pages
-from clusterkit.store.client.watch import RingWatch
+from clusterkit.services.store.changes import StoreEvent
+from clusterkit.services.store.routing import pages
+from clusterkit.services.store.routing.watch import RingWatch
 from tests.conftest import QUICK, NodeFactory, eventually
 
 SOON = 60.0

@@ -8,8 +8,8 @@ from contextlib import AsyncExitStack
 import pytest
 
 from clusterkit import Config, LocalStore, Node, NoQuorum
-from clusterkit.store.client.router import StoreRouter
-from clusterkit.store.protocol.operations import SILENT, Outcome
+from clusterkit.services.store.protocol.operations import SILENT, Outcome
+from clusterkit.services.store.routing.router import StoreRouter
 from tests.integration.support.web_servers import isolate_group
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the clocks of Linux")

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from clusterkit import Config, Node, NoQuorum, StateError, StoreError
-from clusterkit.store.protocol.reconfiguration import Reconfiguration
-from clusterkit.store.replication.member import StoreMember
-from clusterkit.store.replication.replica_file import FILE, ReplicaFile
+from clusterkit.services.store.protocol.reconfiguration import Reconfiguration
+from clusterkit.services.store.replication.member import StoreMember
+from clusterkit.services.store.replication.replica_file import FILE, ReplicaFile
 from clusterkit.testing.ports import hold_port
 from tests.conftest import COOKIE, QUICK, eventually
 

@@ -14,21 +14,21 @@ from types import TracebackType
 from typing import Any, Self
 
 from clusterkit import GenServer, Node, call, cast
-from clusterkit.core.identity import NodeId
-from clusterkit.core.version import RELEASE
-from clusterkit.gossip.protocol.messages import Hello, pack
-from clusterkit.gossip.replication.entry import Claim, Rank, Writer
-from clusterkit.gossip.replication.state import RingState
+from clusterkit.base.identity import NodeId
+from clusterkit.base.version import RELEASE
+from clusterkit.core.gossip.protocol.messages import Hello, pack
+from clusterkit.core.gossip.replication.entry import Claim, Rank, Writer
+from clusterkit.core.gossip.replication.state import RingState
+from clusterkit.core.transport.base import Stream
+from clusterkit.core.transport.handshaking import initiate
+from clusterkit.core.transport.tcp import TcpNetwork
+from clusterkit.core.values.payload import encode
+from clusterkit.core.wire.handshake import Initiator
+from clusterkit.core.wire.messages import pack_ring
+from clusterkit.core.wire.proof import Party, RecordKeys, Role, expand, prepare_cookies, sha256
+from clusterkit.core.wire.record import Kind, Part, RecordReader, RecordWriter, part
+from clusterkit.core.wire.session import Resume
 from clusterkit.runtime import Tasks, now
-from clusterkit.transport.base import Stream
-from clusterkit.transport.handshaking import initiate
-from clusterkit.transport.tcp import TcpNetwork
-from clusterkit.values.payload import encode
-from clusterkit.wire.handshake import Initiator
-from clusterkit.wire.messages import pack_ring
-from clusterkit.wire.proof import Party, RecordKeys, Role, expand, prepare_cookies, sha256
-from clusterkit.wire.record import Kind, Part, RecordReader, RecordWriter, part
-from clusterkit.wire.session import Resume
 from tests.conftest import COOKIE, QUICK
 from tests.support.messages import pack_cast
 

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, suppress
 from itertools import count
 
 from clusterkit import Config, Node, NoQuorum
-from clusterkit.gossip.groups import group
+from clusterkit.core.gossip.groups import group
 from clusterkit.runtime import now
 from tests.integration.support.web_servers import isolate_group
 from tests.support import forked

@@ -1,7 +1,7 @@
 """An actor that reports its node's view of the ring."""
 
 from clusterkit import GenServer, MemberDown, call
-from clusterkit.gossip.members import State
+from clusterkit.core.gossip.members import State
 
 
 class Viewer(GenServer):

@@ -6,8 +6,8 @@ from contextlib import AsyncExitStack
 import pytest
 
 from clusterkit import Node
-from clusterkit.topics import topics
-from clusterkit.topics.batch import SERVER
+from clusterkit.services.topics import topics
+from clusterkit.services.topics.batch import SERVER
 from tests.conftest import eventually
 
 

@@ -21,7 +21,7 @@ from clusterkit import (
     UsageError,
     call,
 )
-from clusterkit.transport.connection import Connection
+from clusterkit.core.transport.connection import Connection
 from tests.conftest import QUICK, NodeFactory, eventually
 
 pytestmark = pytest.mark.quick

@@ -7,9 +7,9 @@ from itertools import islice
 from typing import Any
 
 from clusterkit import CallError, Config, DeadLetter, GenServer, LinkDown, Mailbox, Node, Ref, Timers, call, cast
+from clusterkit.core.transport.base import Listener, Stream
+from clusterkit.core.transport.tcp import TcpNetwork
 from clusterkit.testing.child import report
-from clusterkit.transport.base import Listener, Stream
-from clusterkit.transport.tcp import TcpNetwork
 
 BURST = 50
 PACE = 0.005  # seconds between two bursts: some are sent while there is a connection, and some while there is none

@@ -8,10 +8,10 @@ import asyncio
 from typing import Any
 
 from clusterkit import GenServer, Node, call, cast
-from clusterkit.kernel.mailbox import Inbox, Mailbox
-from clusterkit.kernel.request import Request
+from clusterkit.core.kernel.mailbox import Inbox, Mailbox
+from clusterkit.core.kernel.request import Request
+from clusterkit.core.values.payload import decode
 from clusterkit.testing.child import report
-from clusterkit.values.payload import decode
 from tests.integration.transport.cast_app import Behind, report_port
 
 BREATH = 0.001  # seconds that a handler now and then waits: it has run then, and others are in the mailbox

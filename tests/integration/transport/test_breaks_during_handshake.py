@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from clusterkit import LinkDown, Node
-from clusterkit.wire.session import Resume
+from clusterkit.core.wire.session import Resume
 from tests.conftest import QUICK, NodeFactory, eventually
 from tests.integration.support.attackers import MAX_RECORD_SIZE, Liar, cast_to_inbox, start_inbox
 

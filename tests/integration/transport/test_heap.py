@@ -10,7 +10,7 @@ import pytest
 pytestmark = pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators are not affected")
 PROGRAM = """
 import resource, sys
-from clusterkit.system.heap import keep_freed_memory
+from clusterkit.base.system.heap import keep_freed_memory
 
 def faults():
     before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt

@@ -13,12 +13,12 @@ import pytest
 from pydantic import BaseModel, ConfigDict, Field, create_model
 
 from clusterkit import CacheGroup, cache_app, message, web
+from clusterkit.core.values.canonical import canonical
+from clusterkit.core.values.payload import decode, decode_plain, encode
+from clusterkit.core.values.signatures import UNTYPED
+from clusterkit.core.values.typed import ValueType
+from clusterkit.services.topics.presence import pack_meta, unpack_meta
 from clusterkit.testing import SimCluster, simulate
-from clusterkit.topics.presence import pack_meta, unpack_meta
-from clusterkit.values.canonical import canonical
-from clusterkit.values.payload import decode, decode_plain, encode
-from clusterkit.values.signatures import UNTYPED
-from clusterkit.values.typed import ValueType
 from tests.simulation.client.test_clients import client_of
 
 HASH = "5e88"

@@ -8,7 +8,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from clusterkit.actors.supervision.events import (
+from clusterkit.core.actors.supervision.events import (
     Answer,
     BackOff,
     Begun,
@@ -32,7 +32,7 @@ from clusterkit.actors.supervision.events import (
     StopRequested,
     TryAgain,
 )
-from clusterkit.actors.supervision.machine import ChildState, Supervision
+from clusterkit.core.actors.supervision.machine import ChildState, Supervision
 from tests.unit.actors.supervision_runner import rehearse
 from tests.unit.actors.supervision_table import random_row
 

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from clusterkit.cache.invalidations import (
+from clusterkit.services.cache.invalidations import (
     ALL,
     KEY,
     PREFIX,

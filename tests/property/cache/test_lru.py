@@ -4,7 +4,7 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from clusterkit.cache.lru import OVERHEAD, Lru
+from clusterkit.services.cache.lru import OVERHEAD, Lru
 
 MOST = 4 * OVERHEAD
 keys = st.sampled_from(["", "a", "b", "c", "long" * 10, "käse"])

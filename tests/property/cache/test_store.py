@@ -8,10 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from clusterkit.cache.invalidations import ALL, KEY, PREFIX, Invalidation, InvalidationLog
-from clusterkit.cache.lru import OVERHEAD
-from clusterkit.cache.store import CacheEntry, CacheStore, Limits, checked_key, entry_of, missing
 from clusterkit.errors import ConfigError
+from clusterkit.services.cache.invalidations import ALL, KEY, PREFIX, Invalidation, InvalidationLog
+from clusterkit.services.cache.lru import OVERHEAD
+from clusterkit.services.cache.store import CacheEntry, CacheStore, Limits, checked_key, entry_of, missing
 
 KEYS = ["a", "aa", "ab", "b"]
 LIMITS = Limits(

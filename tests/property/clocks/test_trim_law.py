@@ -15,7 +15,7 @@ import pytest
 
 from clusterkit import Causality, DottedVersionVectorSet, VectorClock
 from clusterkit.clocks import vector
-from clusterkit.values.payload import decode, encode
+from clusterkit.core.values.payload import decode, encode
 
 STEPS = 120
 EXTRA_ENTRIES = 2  # beside the nodes, after a trim that has dropped one

@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from clusterkit.core.identity import draw_incarnation
-from clusterkit.disk.state_file import Saved, StateFile
+from clusterkit.base.identity import draw_incarnation
+from clusterkit.core.disk.state_file import Saved, StateFile
 from clusterkit.errors import StateError
 
 FILE = "clusterkit.sqlite"

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.gossip.protocol.fanout import ARITY, Fanout, children
+from clusterkit.core.gossip.protocol.fanout import ARITY, Fanout, children
 
 member_lists = st.sets(st.text("abcdefgh", min_size=1, max_size=4), min_size=1, max_size=200).map(sorted)
 numbers = st.integers(0, (1 << 64) - 1)

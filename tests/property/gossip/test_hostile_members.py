@@ -4,9 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.core.identity import NodeId
-from clusterkit.errors import UsageError
-from clusterkit.gossip.protocol.events import (
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.protocol.events import (
     ConnectFailed,
     Event,
     GoodbyeReceived,
@@ -19,7 +18,8 @@ from clusterkit.gossip.protocol.events import (
     SetWeight,
     Tick,
 )
-from clusterkit.gossip.protocol.messages import RingMessage
+from clusterkit.core.gossip.protocol.messages import RingMessage
+from clusterkit.errors import UsageError
 from tests.property.gossip.replication.strategies import from_one, incarnations, messages, names
 from tests.unit.gossip.memberships import Mesh, node_of
 

@@ -5,8 +5,8 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.core.identity import NodeId
-from clusterkit.gossip.members import (
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.members import (
     Member,
     MemberDown,
     MemberEvent,

@@ -5,9 +5,9 @@ from hypothesis import Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from clusterkit.gossip.members import State
-from clusterkit.gossip.protocol.events import Insert, Remove, SetReady, SetWeight, StartAgain, Stopped
-from clusterkit.gossip.protocol.messages import RingMessage
+from clusterkit.core.gossip.members import State
+from clusterkit.core.gossip.protocol.events import Insert, Remove, SetReady, SetWeight, StartAgain, Stopped
+from clusterkit.core.gossip.protocol.messages import RingMessage
 from tests.unit.gossip.memberships import Mesh, node_of
 
 NAMES = "abc"

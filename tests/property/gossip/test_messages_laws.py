@@ -6,9 +6,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from clusterkit.core.gossip.protocol.messages import RingMessage, pack, unpack
+from clusterkit.core.values.payload import encode
 from clusterkit.errors import ProtocolError
-from clusterkit.gossip.protocol.messages import RingMessage, pack, unpack
-from clusterkit.values.payload import encode
 from tests.property.gossip.replication.strategies import U64, messages
 
 

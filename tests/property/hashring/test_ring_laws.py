@@ -16,7 +16,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
 from clusterkit.errors import EmptyRing
 from clusterkit.hashring.bounded_load import BoundedLoad
 from clusterkit.hashring.ring import HashRing

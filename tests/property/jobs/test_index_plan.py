@@ -9,7 +9,7 @@ from msgpack import packb
 from clusterkit.jobs.model.backlog import lane_of, offer_of, place_of
 from clusterkit.jobs.model.index_plan import Changes, Summary, offer_in, plan_scan, plan_step, ready_since, row_of
 from clusterkit.jobs.model.records import JobRecord, dump, job_in
-from clusterkit.store.sql.mark import Mark
+from clusterkit.services.store.sql.mark import Mark
 
 LIMIT = 3
 

@@ -5,6 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
+from clusterkit.core.values.payload import encode
 from clusterkit.errors import ValueUnreadable
 from clusterkit.jobs.model import transitions
 from clusterkit.jobs.model.cron import following, latest
@@ -22,9 +23,8 @@ from clusterkit.jobs.model.records import (
     load,
 )
 from clusterkit.jobs.storage.family import Step
-from clusterkit.keyed.model.snapshot import JOB_TAG, ActorSnapshot, Alarm, pack_snapshot, unpack_snapshot
-from clusterkit.store.limits import pack, unpack
-from clusterkit.values.payload import encode
+from clusterkit.services.keyed.model.snapshot import JOB_TAG, ActorSnapshot, Alarm, pack_snapshot, unpack_snapshot
+from clusterkit.services.store.limits import pack, unpack
 
 texts, chances, times = st.text(max_size=8), st.floats(0, 1), st.floats(0, 4e9)
 running = precondition(lambda life: life.record.state == RUNNING)

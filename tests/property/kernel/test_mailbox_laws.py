@@ -6,12 +6,12 @@ from collections.abc import Callable
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from clusterkit.core.identity import NodeId
-from clusterkit.kernel.address import Address
-from clusterkit.kernel.calls import Call
-from clusterkit.kernel.mailbox import Inbox, Mailbox, Overflow
-from clusterkit.kernel.request import CALL, CAST, SIGNAL, Request
-from clusterkit.transport.link import Link
+from clusterkit.base.identity import NodeId
+from clusterkit.core.kernel.address import Address
+from clusterkit.core.kernel.calls import Call
+from clusterkit.core.kernel.mailbox import Inbox, Mailbox, Overflow
+from clusterkit.core.kernel.request import CALL, CAST, SIGNAL, Request
+from clusterkit.core.transport.link import Link
 
 HERE = NodeId("a", "127.0.0.1", 7022, 1)
 POLICIES = st.sampled_from(["reject", "block", "drop_oldest", "drop_newest"])

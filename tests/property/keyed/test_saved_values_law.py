@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 from pydantic import BaseModel
 
-from clusterkit.keyed.fields import fingerprints, forms, packing, restoring, saved_values, survey
-from clusterkit.keyed.fields.schema import Schema
-from clusterkit.keyed.model.snapshot import ActorSnapshot, pack_snapshot, unpack_snapshot
-from clusterkit.values.checksums import named_types
+from clusterkit.core.values.checksums import named_types
+from clusterkit.services.keyed.fields import fingerprints, forms, packing, restoring, saved_values, survey
+from clusterkit.services.keyed.fields.schema import Schema
+from clusterkit.services.keyed.model.snapshot import ActorSnapshot, pack_snapshot, unpack_snapshot
 from tests.support.marks import long
 from tests.support.plants import Plants
 from tests.support.seeds import violations_by_seed

@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clusterkit.portal.catch_up import CatchUp
-from clusterkit.store.changes import KeyDeleted, KeyPut, Resynced, StoreEvent, Synced
+from clusterkit.services.store.changes import KeyDeleted, KeyPut, Resynced, StoreEvent, Synced
 
 writes = st.tuples(st.sampled_from("abc"), st.none() | st.sampled_from("xy"))
 State = dict[str, tuple[str, str]]  # value and version of each key

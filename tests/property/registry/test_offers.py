@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.core.identity import NodeId
-from clusterkit.gossip.members import Lagged, Member, State
-from clusterkit.registry.offers import (
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.members import Lagged, Member, State
+from clusterkit.services.registry.offers import (
     META_KEY,
     Catalogue,
     Offer,

@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 import msgpack
 
-from clusterkit.store.protocol.events import Decided, Forced, Submit
-from clusterkit.store.protocol.follower import confirm_read
-from clusterkit.store.protocol.messages import TermRefusal
-from clusterkit.store.protocol.operations import OK, KeyOperation
-from clusterkit.store.protocol.wire import unpack_reply
+from clusterkit.services.store.protocol.events import Decided, Forced, Submit
+from clusterkit.services.store.protocol.follower import confirm_read
+from clusterkit.services.store.protocol.messages import TermRefusal
+from clusterkit.services.store.protocol.operations import OK, KeyOperation
+from clusterkit.services.store.protocol.wire import unpack_reply
 from tests.unit.store.protocol.cluster import PART, Cluster, Pending, is_on_disk
 
 NOTHING = (0, ""), None

@@ -2,14 +2,14 @@
 
 import pytest
 
-from clusterkit.store.protocol.context import Context
-from clusterkit.store.protocol.election import Elections
-from clusterkit.store.protocol.entries import NO_TERM
-from clusterkit.store.protocol.leader import Leader
-from clusterkit.store.protocol.leadership import Leadership
-from clusterkit.store.protocol.machine import StoreMachine
-from clusterkit.store.protocol.messages import Append
-from clusterkit.store.protocol.replica import Replica
+from clusterkit.services.store.protocol.context import Context
+from clusterkit.services.store.protocol.election import Elections
+from clusterkit.services.store.protocol.entries import NO_TERM
+from clusterkit.services.store.protocol.leader import Leader
+from clusterkit.services.store.protocol.leadership import Leadership
+from clusterkit.services.store.protocol.machine import StoreMachine
+from clusterkit.services.store.protocol.messages import Append
+from clusterkit.services.store.protocol.replica import Replica
 from tests.property.store.explorer import MEMBERS, every_order, every_surprise
 from tests.property.store.model import Model, Violation
 from tests.support.marks import long

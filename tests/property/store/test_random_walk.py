@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from clusterkit.store.protocol.events import Conflicted, Forced
-from clusterkit.store.protocol.operations import KeyOperation
+from clusterkit.services.store.protocol.events import Conflicted, Forced
+from clusterkit.services.store.protocol.operations import KeyOperation
 from tests.property.store.model import Model, require, versions
 from tests.unit.store.protocol.cluster import PART, A, B, Belief, C, D, E, X, get, put
 

@@ -7,9 +7,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from clusterkit.errors import Conflict
-from clusterkit.store.changes import KeyDeleted, KeyPut, WatchQueue, event_of
-from clusterkit.store.limits import pack
-from clusterkit.store.table import Item, Record, Table, item_of
+from clusterkit.services.store.changes import KeyDeleted, KeyPut, WatchQueue, event_of
+from clusterkit.services.store.limits import pack
+from clusterkit.services.store.table import Item, Record, Table, item_of
 
 keys = st.sampled_from(["a", "aa", "ab", "b", "ä"])
 ttls = st.none() | st.integers(1, 5)

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.store.client.watch import ByPrefix
+from clusterkit.services.store.routing.watch import ByPrefix
 
 KEYS = st.text("ab", max_size=3)
 

@@ -6,10 +6,10 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
+from clusterkit.core.transport.base import Stream
 from clusterkit.testing.loop import simulate
 from clusterkit.testing.network import World
 from clusterkit.testing.path import Conditions
-from clusterkit.transport.base import Stream
 
 seeds = st.integers(0, 2**32)
 delays = st.lists(st.floats(0, 1000), max_size=30)

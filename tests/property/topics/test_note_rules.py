@@ -9,9 +9,9 @@ from random import Random
 
 import pytest
 
-from clusterkit.topics.batch import pack_batch, unpack_batch
-from clusterkit.topics.notes import ALL, Notes, is_missed, owed
-from clusterkit.topics.outbox import TopicOutbox
+from clusterkit.services.topics.batch import pack_batch, unpack_batch
+from clusterkit.services.topics.notes import ALL, Notes, is_missed, owed
+from clusterkit.services.topics.outbox import TopicOutbox
 
 SEEDS = range(300)
 INTRODUCTION = 2

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.topics.names import Patterns, matches
+from clusterkit.services.topics.names import Patterns, matches
 
 PATTERNS = st.lists(st.text("ab", max_size=2), min_size=2, max_size=3).map("*".join)
 

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.core.backoff import Backoff
-from clusterkit.transport.redial import (
+from clusterkit.base.backoff import Backoff
+from clusterkit.core.transport.redial import (
     CallDown,
     Dial,
     DialFailed,

@@ -16,14 +16,14 @@ from hypothesis import strategies as st
 from pydantic import BaseModel
 
 from clusterkit import UnsupportedPayload, message
-from clusterkit.values import payload
-from clusterkit.values.annotations import codec_of
-from clusterkit.values.columns import packing, unpacking
-from clusterkit.values.columns.forms import IrregularError, as_rows, is_in_columns
-from clusterkit.values.message_types import MessageType
-from clusterkit.values.payload import PayloadError, decode, encode
-from clusterkit.values.signatures import UNTYPED, LazyCodec
-from clusterkit.values.typed import ValueType
+from clusterkit.core.values import payload
+from clusterkit.core.values.annotations import codec_of
+from clusterkit.core.values.columns import packing, unpacking
+from clusterkit.core.values.columns.forms import IrregularError, as_rows, is_in_columns
+from clusterkit.core.values.message_types import MessageType
+from clusterkit.core.values.payload import PayloadError, decode, encode
+from clusterkit.core.values.signatures import UNTYPED, LazyCodec
+from clusterkit.core.values.typed import ValueType
 from tests.integration.values.matrix.forms import shape
 from tests.property.values.sent_programs import MESSAGE, Program, draw_kind, pick
 from tests.support.marks import long

@@ -14,10 +14,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from clusterkit.core.values import message_types
+from clusterkit.core.values.message_types import message
+from clusterkit.core.values.payload import PayloadError, decode, encode
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.values import message_types
-from clusterkit.values.message_types import message
-from clusterkit.values.payload import PayloadError, decode, encode
 
 numbers = count()
 

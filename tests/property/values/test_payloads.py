@@ -7,9 +7,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
+from clusterkit.core.values.payload import MAX_DEPTH, decode, encode
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.values.payload import MAX_DEPTH, decode, encode
 
 zones = st.integers(-23 * 60, 23 * 60).map(lambda minutes: timezone(timedelta(minutes=minutes)))
 moments = st.datetimes(datetime(1, 1, 3), datetime(9999, 12, 29), timezones=zones)  # noqa: DTZ001 - zones follow

@@ -13,9 +13,9 @@ import pytest
 from hypothesis import strategies as st
 
 from clusterkit import NotSaved, connect
+from clusterkit.core.values.field_checks import Mismatch
+from clusterkit.core.values.signatures import ArgumentsCodec
 from clusterkit.testing import SimCluster, SimulationLoop, sim_cluster
-from clusterkit.values.field_checks import Mismatch
-from clusterkit.values.signatures import ArgumentsCodec
 from tests.integration.values.matrix.forms import shape
 from tests.property.values.sent_programs import Program, programs
 from tests.property.values.sent_ways import HOST, OTHER, WAYS, Trip, error_attribute

@@ -7,10 +7,9 @@ import msgpack
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.errors import ClusterError, ProtocolError
-from clusterkit.wire.admission import Here, judge
-from clusterkit.wire.channel import Channel, Health, Resumed
-from clusterkit.wire.handshake import (
+from clusterkit.core.wire.admission import Here, judge
+from clusterkit.core.wire.channel import Channel, Health, Resumed
+from clusterkit.core.wire.handshake import (
     Admit,
     Admitted,
     BytesReceived,
@@ -23,10 +22,11 @@ from clusterkit.wire.handshake import (
     Responder,
     WriteBytes,
 )
-from clusterkit.wire.outgoing import Lane, OutboxLimits, Outgoing
-from clusterkit.wire.proof import Party, RecordKeys, prepare_cookies
-from clusterkit.wire.record import Kind, Part, part
-from clusterkit.wire.session import Resume, Session
+from clusterkit.core.wire.outgoing import Lane, OutboxLimits, Outgoing
+from clusterkit.core.wire.proof import Party, RecordKeys, prepare_cookies
+from clusterkit.core.wire.record import Kind, Part, part
+from clusterkit.core.wire.session import Resume, Session
+from clusterkit.errors import ClusterError, ProtocolError
 from tests.support.encryption import both_modes
 
 KEYS = RecordKeys(b"i" * 32, b"r" * 32)

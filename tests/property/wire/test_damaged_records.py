@@ -6,12 +6,12 @@ from random import Random
 import msgpack
 import pytest
 
+from clusterkit.core.wire.channel import Channel, Deliver, Health, Resumed
+from clusterkit.core.wire.outgoing import Lane, OutboxLimits, Outgoing
+from clusterkit.core.wire.proof import RecordKeys
+from clusterkit.core.wire.record import SHORT, Kind, part
+from clusterkit.core.wire.session import Resume, Session
 from clusterkit.errors import InvalidChecksum, ProtocolError
-from clusterkit.wire.channel import Channel, Deliver, Health, Resumed
-from clusterkit.wire.outgoing import Lane, OutboxLimits, Outgoing
-from clusterkit.wire.proof import RecordKeys
-from clusterkit.wire.record import SHORT, Kind, part
-from clusterkit.wire.session import Resume, Session
 from tests.support.encryption import both_modes
 
 pytestmark = both_modes

@@ -6,15 +6,14 @@ from random import Random
 import msgpack
 import pytest
 
-from clusterkit.core.identity import NodeId
-from clusterkit.errors import AddressError, InvalidChecksum, JoinError, ProtocolError
-from clusterkit.gossip.protocol.messages import FullState, Hello, HelloAck, News, Pull, pack, unpack
-from clusterkit.gossip.replication.entry import Claim, Rank, Writer
-from clusterkit.gossip.replication.state import RingState
-from clusterkit.kernel.exceptions import pack_exception, unpack_exception
-from clusterkit.values.payload import PayloadError, decode, encode
-from clusterkit.wire.channel import Channel, Deliver, Health, Resumed
-from clusterkit.wire.handshake import (
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.protocol.messages import FullState, Hello, HelloAck, News, Pull, pack, unpack
+from clusterkit.core.gossip.replication.entry import Claim, Rank, Writer
+from clusterkit.core.gossip.replication.state import RingState
+from clusterkit.core.kernel.exceptions import pack_exception, unpack_exception
+from clusterkit.core.values.payload import PayloadError, decode, encode
+from clusterkit.core.wire.channel import Channel, Deliver, Health, Resumed
+from clusterkit.core.wire.handshake import (
     Admit,
     Admitted,
     BytesReceived,
@@ -26,11 +25,12 @@ from clusterkit.wire.handshake import (
     Responder,
     WriteBytes,
 )
-from clusterkit.wire.messages import Code, check, pack_call, pack_error, pack_reply
-from clusterkit.wire.outgoing import OutboxLimits
-from clusterkit.wire.proof import Party, RecordKeys, opening, prepare_cookies
-from clusterkit.wire.record import Kind, RecordReader, RecordWriter, part
-from clusterkit.wire.session import Resume, Session
+from clusterkit.core.wire.messages import Code, check, pack_call, pack_error, pack_reply
+from clusterkit.core.wire.outgoing import OutboxLimits
+from clusterkit.core.wire.proof import Party, RecordKeys, opening, prepare_cookies
+from clusterkit.core.wire.record import Kind, RecordReader, RecordWriter, part
+from clusterkit.core.wire.session import Resume, Session
+from clusterkit.errors import AddressError, InvalidChecksum, JoinError, ProtocolError
 from tests.support.messages import pack_cast, pack_info
 
 KEYS = RecordKeys(b"i" * 32, b"r" * 32)

@@ -7,8 +7,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, precondition, rule
 
-from clusterkit.wire.outgoing import Fate, Lane, OutboxLimits, Outgoing
-from clusterkit.wire.session import Resume, Session
+from clusterkit.core.wire.outgoing import Fate, Lane, OutboxLimits, Outgoing
+from clusterkit.core.wire.session import Resume, Session
 
 MOST = 1 << 16
 LIVE = (Fate.QUEUED, Fate.WRITTEN, Fate.ABANDONED)

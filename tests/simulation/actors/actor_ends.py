@@ -25,7 +25,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from clusterkit import ClusterError, Down, GenServer, Node, NoSuchServer, Stop, call, cast
-from clusterkit.actors.signals import reason_text
+from clusterkit.core.actors.signals import reason_text
 from clusterkit.runtime import now, rng
 from clusterkit.testing.sim_cluster import SimCluster
 from tests.simulation.actors import actor_faults

@@ -14,7 +14,7 @@ from clusterkit import ClusterError, Node
 from clusterkit.runtime import now, rng
 from clusterkit.testing.path import Conditions
 from clusterkit.testing.sim_cluster import NotSettled, SimCluster
-from tests.simulation.messages.numbered_messages import still_waiting
+from tests.simulation.kernel.numbered_messages import still_waiting
 
 LATE = 0.02  # seconds: a deadline is found in ticks
 TRAVEL = 0.25

@@ -13,7 +13,7 @@ from random import Random
 from typing import Any
 
 from clusterkit import ClusterError, Exit, GenServer, Stop, call, cast
-from clusterkit.actors.signals import reason_text
+from clusterkit.core.actors.signals import reason_text
 from clusterkit.runtime import now, rng
 from clusterkit.testing.sim_cluster import SimCluster
 from tests.simulation.actors import actor_faults

@@ -28,7 +28,7 @@ from random import Random
 from typing import Any
 
 from clusterkit import CallError, GenServer, Mailbox, Node, NoReply, TimerFired, call, cast, deadline
-from clusterkit.actors.ref import Ref
+from clusterkit.core.actors.ref import Ref
 from clusterkit.runtime import now, rng
 from clusterkit.testing.sim_cluster import SimCluster
 from tests.simulation.actors import actor_faults

@@ -20,7 +20,7 @@ from functools import partial
 from typing import Any
 
 from clusterkit import Child, ClusterError, GenServer, NameInUse, Node, NoSuchServer, Stop, Supervisor, call, cast
-from clusterkit.actors.ref import Ref
+from clusterkit.core.actors.ref import Ref
 from clusterkit.runtime import now, rng
 from clusterkit.testing.sim_cluster import SimCluster
 from tests.simulation.actors import actor_faults

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from clusterkit import CallError, Child, GenServer, NotHandedOver, Supervisor, call, cast
-from clusterkit.admin.client import AdminClient
+from clusterkit.node.admin.client import AdminClient
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE, PORT

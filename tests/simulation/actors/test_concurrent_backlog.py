@@ -3,7 +3,7 @@
 import pytest
 
 from clusterkit import GenServer, call, cast
-from clusterkit.kernel.mailbox import Inbox
+from clusterkit.core.kernel.mailbox import Inbox
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation(seeds=1)

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from clusterkit import CallCycle, CallTimeout, Child, GenServer, Supervisor, call
-from clusterkit.kernel.address import Address
-from clusterkit.kernel.deadlocks import WAITERS
+from clusterkit.core.kernel.address import Address
+from clusterkit.core.kernel.deadlocks import WAITERS
 from clusterkit.runtime import rng
 from clusterkit.testing import SimCluster
 from tests.support.carts import actor_ring, key_owned_by

@@ -8,10 +8,10 @@ from enum import IntEnum
 import pytest
 
 from clusterkit import GenServer, UnsupportedPayload, call, job
+from clusterkit.core.values.payload import encode
+from clusterkit.core.values.signatures import signature_of
 from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.testing import SimCluster
-from clusterkit.values.payload import encode
-from clusterkit.values.signatures import signature_of
 
 DAY = date(2030, 1, 2)
 

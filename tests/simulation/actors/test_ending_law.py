@@ -6,11 +6,11 @@ from functools import partial
 import pytest
 
 from clusterkit import Node
-from clusterkit.actors.close_plan import OpenCasts
-from clusterkit.actors.hosting.closing import ClosingActors
-from clusterkit.actors.running import stopping
-from clusterkit.gossip.ring import GossipRing
-from clusterkit.keyed.sender import CastOutbox
+from clusterkit.core.actors.close_plan import OpenCasts
+from clusterkit.core.actors.hosting.closing import ClosingActors
+from clusterkit.core.actors.running import stopping
+from clusterkit.core.gossip.ring import GossipRing
+from clusterkit.services.keyed.sender import CastOutbox
 from clusterkit.testing import simulate
 from tests.simulation.actors.ending_programs import check
 from tests.support import idle

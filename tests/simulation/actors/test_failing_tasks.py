@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from clusterkit import CallTimeout, Child, GenServer, Stop, call, cast
-from clusterkit.admin.status.warning_rows import StuckHandlers, Thresholds
+from clusterkit.node.admin.status.warning_rows import StuckHandlers, Thresholds
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 from tests.simulation.actors.test_overdue_stops import Tree

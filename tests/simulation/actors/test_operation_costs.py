@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from benchmarks.operation_costs import SCENES, readers
-from clusterkit.locks.client import LockClient
+from clusterkit.services.locks.client import LockClient
 from clusterkit.testing import SimCluster, simulate
 
 

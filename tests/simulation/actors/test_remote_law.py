@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from clusterkit import ActorPool, Node, NodeDown
-from clusterkit.actors.hosting import remote_start
-from clusterkit.actors.watching import ActorMonitors
-from clusterkit.registry import pool
-from clusterkit.registry.pool_queue import PoolQueue
+from clusterkit.core.actors.hosting import remote_start
+from clusterkit.core.actors.watching import ActorMonitors
+from clusterkit.services.registry import pool
+from clusterkit.services.registry.pool_queue import PoolQueue
 from tests.simulation.actors.remote_law import violations
 from tests.support.marks import with_long
 

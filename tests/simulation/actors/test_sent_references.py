@@ -26,11 +26,11 @@ from clusterkit import (
     job,
     message,
 )
+from clusterkit.core.values.annotations import codec_of
+from clusterkit.core.values.payload import PayloadError, decode, encode, encode_stored
+from clusterkit.core.values.signatures import LazyCodec
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
-from clusterkit.values.annotations import codec_of
-from clusterkit.values.payload import PayloadError, decode, encode, encode_stored
-from clusterkit.values.signatures import LazyCodec
 
 pytestmark = pytest.mark.simulation
 

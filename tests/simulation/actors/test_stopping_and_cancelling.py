@@ -6,7 +6,7 @@ import pytest
 
 from clusterkit import GenServer, Stop, call, cast
 from clusterkit.testing import SimCluster
-from tests.simulation.messages.guarantees import LONG, Scenario, Scene
+from tests.simulation.kernel.guarantees import LONG, Scenario, Scene
 
 
 class Witness(GenServer):

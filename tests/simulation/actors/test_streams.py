@@ -34,7 +34,7 @@ from clusterkit import (
     deadline,
     hooks,
 )
-from clusterkit.kernel.kernel import Kernel
+from clusterkit.core.kernel.kernel import Kernel
 from clusterkit.testing import SimCluster, isolated
 from clusterkit.testing.sim_cluster import COOKIE
 

@@ -6,9 +6,9 @@ from contextlib import AsyncExitStack
 import pytest
 
 from clusterkit import ConfigError, GenServer, call
-from clusterkit.admin.overview import bound_of
-from clusterkit.kernel.address import Address
-from clusterkit.kernel.inbound import COMMAND_SERVER
+from clusterkit.core.kernel.address import Address
+from clusterkit.core.kernel.inbound import COMMAND_SERVER
+from clusterkit.node.admin.overview import bound_of
 from clusterkit.testing import SimCluster
 
 pytestmark = [pytest.mark.simulation(seed=1), pytest.mark.quick]

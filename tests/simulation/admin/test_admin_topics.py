@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from clusterkit.admin.topics import TopicMessages
+from clusterkit.node.admin.topics import TopicMessages
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation

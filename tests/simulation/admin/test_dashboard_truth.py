@@ -9,7 +9,7 @@ import pytest
 
 import clusterkit
 from clusterkit import Config, GenServer, LockLost, call
-from clusterkit.core.previous_release import OLDEST
+from clusterkit.base.previous_release import OLDEST
 from clusterkit.dashboard.connection import NodeConnection
 from clusterkit.testing import SimCluster
 from tests.simulation.admin.test_dashboard import Counting, anyone, tab_of, tab_on

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from clusterkit import CallTimeout, NoQuorum, NoSuchServer
-from clusterkit.admin.sending import call_actor
-from clusterkit.admin.server import metrics_of
-from clusterkit.admin.status.problems import Thresholds
-from clusterkit.admin.status.rows import FailingCalls
+from clusterkit.node.admin.sending import call_actor
+from clusterkit.node.admin.server import metrics_of
+from clusterkit.node.admin.status.problems import Thresholds
+from clusterkit.node.admin.status.rows import FailingCalls
 from clusterkit.testing import SimCluster
 from tests.simulation.admin.test_admin_overview import Worker, overview
 from tests.support.dashboard_app import Cart

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from clusterkit import GenServer, call
-from clusterkit.admin.status.problems import Thresholds
-from clusterkit.admin.status.rows import DeadLetters
+from clusterkit.node.admin.status.problems import Thresholds
+from clusterkit.node.admin.status.rows import DeadLetters
 from clusterkit.testing import Crashed, SimCluster
 
 pytestmark = pytest.mark.simulation

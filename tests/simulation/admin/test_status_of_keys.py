@@ -5,12 +5,12 @@ import asyncio
 import pytest
 
 from clusterkit import GenServer, call, cast
-from clusterkit.admin.keyed import describe_class
-from clusterkit.admin.status.problems import Thresholds
-from clusterkit.admin.status.rows import MAX_KINDS, Crashes, DeadLetters
-from clusterkit.admin.status.warning_rows import StuckHandlers
 from clusterkit.cli.commands.actors import show_class
-from clusterkit.kernel.address import Address
+from clusterkit.core.kernel.address import Address
+from clusterkit.node.admin.keyed import describe_class
+from clusterkit.node.admin.status.problems import Thresholds
+from clusterkit.node.admin.status.rows import MAX_KINDS, Crashes, DeadLetters
+from clusterkit.node.admin.status.warning_rows import StuckHandlers
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 

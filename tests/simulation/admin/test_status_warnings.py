@@ -6,8 +6,8 @@ from contextlib import AsyncExitStack
 import pytest
 
 from clusterkit import Config, GenServer, call, cast
-from clusterkit.admin.status.problems import Thresholds
-from clusterkit.admin.status.warning_rows import HeldLocks, SlowSubscribers, StuckHandlers, UnsavedState
+from clusterkit.node.admin.status.problems import Thresholds
+from clusterkit.node.admin.status.warning_rows import HeldLocks, SlowSubscribers, StuckHandlers, UnsavedState
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 

@@ -22,7 +22,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import pairwise
 
-from clusterkit.cache.invalidations import ALL, KEY
+from clusterkit.services.cache.invalidations import ALL, KEY
 from tests.simulation.actors.actor_faults import FOR_EVER, LATE, RECOVERY
 from tests.simulation.registry.fault_plans import Planned
 

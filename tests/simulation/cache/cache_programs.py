@@ -12,11 +12,11 @@ from random import Random
 from typing import Any
 
 from clusterkit import ClusterError, Node
-from clusterkit.cache.group import CacheGroup
-from clusterkit.cache.invalidations import ALL, KEY, PREFIX
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
 from clusterkit.errors import UnknownKey
 from clusterkit.runtime import now, rng
+from clusterkit.services.cache.group import CacheGroup
+from clusterkit.services.cache.invalidations import ALL, KEY, PREFIX
 from clusterkit.testing.sim_cluster import SimCluster
 from tests.simulation.cache.cache_histories import ABSENT, DEFAULT_TIMEOUT, Cached, Dropped, Got, Load, Version
 

@@ -14,12 +14,12 @@ from typing import Any
 from unittest.mock import patch
 
 from clusterkit import Node
-from clusterkit.cache import invalidations, peers
-from clusterkit.cache.group import CacheGroup
-from clusterkit.cache.results import Invalidated
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
 from clusterkit.errors import CallTimeout
 from clusterkit.runtime import now, rng
+from clusterkit.services.cache import invalidations, peers
+from clusterkit.services.cache.group import CacheGroup
+from clusterkit.services.cache.results import Invalidated
 from clusterkit.testing.path import Conditions
 from clusterkit.testing.sim_cluster import SimCluster
 

@@ -15,13 +15,13 @@ from typing import Any
 import pytest
 
 from clusterkit import CallTimeout
-from clusterkit.cache.group import CacheGroup
-from clusterkit.cache.handover import Handover
-from clusterkit.cache.invalidations import Invalidation, InvalidationLog
-from clusterkit.cache.loads import Load, Loads
-from clusterkit.cache.propagation import Propagation
-from clusterkit.cache.requests import Requests
-from clusterkit.cache.store import CacheEntry, CacheStore
+from clusterkit.services.cache.group import CacheGroup
+from clusterkit.services.cache.handover import Handover
+from clusterkit.services.cache.invalidations import Invalidation, InvalidationLog
+from clusterkit.services.cache.loads import Load, Loads
+from clusterkit.services.cache.propagation import Propagation
+from clusterkit.services.cache.requests import Requests
+from clusterkit.services.cache.store import CacheEntry, CacheStore
 from clusterkit.testing import simulate
 from tests.simulation.cache import cache_scenarios as scenes
 from tests.simulation.cache.cache_histories import broken_promises

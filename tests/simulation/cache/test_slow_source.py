@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from clusterkit import CacheGroup, CallTimeout, LoadFailed, UnknownKey, deadline
-from clusterkit.admin.metrics import Metrics
-from clusterkit.admin.status.problems import Thresholds
-from clusterkit.admin.status.warning_rows import FailingCaches
 from clusterkit.metrics.collector import to_families
+from clusterkit.node.admin.metrics import Metrics
+from clusterkit.node.admin.status.problems import Thresholds
+from clusterkit.node.admin.status.warning_rows import FailingCaches
 from clusterkit.runtime import now
 from clusterkit.testing import Conditions, SimCluster
 from tests.integration.cache.cache_source import Source, caches, owned_many

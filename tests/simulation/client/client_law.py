@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 from clusterkit import ClusterError, Conflict, KeyDeleted, KeyPut, Node, NoQuorum, Resynced, UnknownJob, connect
 from clusterkit.portal import Portal, PortalClient
-from clusterkit.store.sql.dialect import CommitAttempt
+from clusterkit.services.store.sql.dialect import CommitAttempt
 from clusterkit.testing import Conditions, History, SimCluster, linearizable, simulate
 from clusterkit.testing.linearizability import IMPOSSIBLE, Register
 from clusterkit.testing.sim_cluster import COOKIE
@@ -331,8 +331,8 @@ async def run(seed, way, file):
 def violations(seed):
     (storage, way), file = SETTINGS[seed % len(SETTINGS)], None
     with ExitStack() as stack:
-        stack.enter_context(patch("clusterkit.store.client.places.PARTITIONS", PARTITIONS))
-        stack.enter_context(patch("clusterkit.store.protocol.replica.MAX_LOG", REMEMBERED))
+        stack.enter_context(patch("clusterkit.services.store.routing.places.PARTITIONS", PARTITIONS))
+        stack.enter_context(patch("clusterkit.services.store.protocol.replica.MAX_LOG", REMEMBERED))
         if storage == "sqlite":
             file = f"{stack.enter_context(TemporaryDirectory())}/law.db"
             stack.enter_context(with_sqlite(file))

@@ -31,7 +31,7 @@ from clusterkit import (
     connect,
     hooks,
 )
-from clusterkit.client.connection import ClientConnection
+from clusterkit.node.client.connection import ClientConnection
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster, simulate
 from clusterkit.testing.sim_cluster import COOKIE
@@ -303,7 +303,7 @@ def violations(seed, entrance=None):
             return Node(*arguments, config=Config(voters=[*"abcde"]), state_dir=state_dir, **options)
 
         stack.enter_context(patch("clusterkit.testing.sim_cluster.Node", node))
-        stack.enter_context(patch("clusterkit.store.client.places.PARTITIONS", 8))
+        stack.enter_context(patch("clusterkit.services.store.routing.places.PARTITIONS", 8))
         if seed % 3 == 0:  # headers take a number of their own in a session
             stack.callback(hooks.remove, hooks.on_send(add_header, kinds=["cast", "call"]))
         return simulate(partial(run, seed, fault, entrance, folder), seed=seed)

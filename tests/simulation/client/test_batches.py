@@ -8,12 +8,12 @@ from unittest.mock import patch
 import pytest
 
 from clusterkit import Config, KeyPut, NoQuorum, StaleToken, Synced, connect
-from clusterkit.client import operations
-from clusterkit.client.gateway import Gateway
+from clusterkit.core.wire.messages import Code
 from clusterkit.errors import ConfigError
+from clusterkit.node.client import operations
+from clusterkit.node.client.gateway import Gateway
 from clusterkit.testing import Conditions, SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
-from clusterkit.wire.messages import Code
 from tests.simulation.client.client_law import with_sqlite
 
 pytestmark = pytest.mark.simulation

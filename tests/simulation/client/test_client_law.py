@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from clusterkit import NoQuorum
-from clusterkit.client.connector import Connector
-from clusterkit.store.protocol import tickets
-from clusterkit.store.sql.plan import TICKET, Plan
+from clusterkit.node.client.connector import Connector
+from clusterkit.services.store.protocol import tickets
+from clusterkit.services.store.sql.plan import TICKET, Plan
 from tests.simulation.client import message_law
 from tests.simulation.client.client_law import SETTINGS, StoreSender, violations
 from tests.support.marks import long

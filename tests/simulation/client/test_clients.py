@@ -35,13 +35,13 @@ from clusterkit import (
     deadline,
     message,
 )
-from clusterkit.client import streams
-from clusterkit.kernel.inbound import GATEWAY
+from clusterkit.core.kernel.inbound import GATEWAY
+from clusterkit.core.values import message_types, opening
+from clusterkit.core.wire.proof import Role
+from clusterkit.node.client import streams
 from clusterkit.runtime import now, rng
 from clusterkit.testing.machine import Machine
 from clusterkit.testing.sim_cluster import COOKIE
-from clusterkit.values import message_types, opening
-from clusterkit.wire.proof import Role
 from tests.support.carts import Cart, actor_ring, key_owned_by
 
 pytestmark = pytest.mark.simulation
@@ -353,14 +353,16 @@ async def test_connecting_names_the_cause_of_a_failure():
 
 
 async def test_a_client_refuses_a_member_whose_greeting_is_too_short(monkeypatch):
-    monkeypatch.setattr("clusterkit.client.operations.HelloReply", lambda *fields: fields[:6])  # without `takes_waits`
+    monkeypatch.setattr(
+        "clusterkit.node.client.operations.HelloReply", lambda *fields: fields[:6]
+    )  # without `takes_waits`
     async with actor_ring(Cart) as sim:
         with pytest.raises(VersionMismatch, match="upgrade all members"):
             await client_of(sim, "a", "b")
 
 
 async def test_a_member_refuses_a_client_that_does_not_read_waits(monkeypatch):
-    monkeypatch.setattr("clusterkit.client.connection.WITH_WAITS", None)
+    monkeypatch.setattr("clusterkit.node.client.connection.WITH_WAITS", None)
     async with actor_ring(Cart) as sim:
         with pytest.raises(VersionMismatch, match="upgrade this client"):
             await client_of(sim, "a", "b")

@@ -8,7 +8,7 @@ import pytest
 from clusterkit import KeyPut, NoQuorum, connect
 from clusterkit.portal import PortalClient
 from clusterkit.portal.messages import pack, proto
-from clusterkit.store.ring import RingBackend
+from clusterkit.services.store.ring import RingBackend
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
 from tests.simulation.client.client_law import PortalSender, StoreSender, mirror, open_portals

@@ -17,11 +17,11 @@ from clusterkit import (
     cast,
     connect,
 )
-from clusterkit.client import connector
-from clusterkit.client.gateway import Gateway
+from clusterkit.core.values.payload import encode
+from clusterkit.node.client import connector
+from clusterkit.node.client.gateway import Gateway
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
-from clusterkit.values.payload import encode
 
 pytestmark = [pytest.mark.simulation, pytest.mark.quick]
 here_and_there = pytest.mark.parametrize("on", ["a", "b"])

@@ -21,10 +21,10 @@ from clusterkit import (
     deadline,
     hooks,
 )
-from clusterkit.client.connection import ClientConnection, Reply
 from clusterkit.errors import MailboxFull
+from clusterkit.node.client.connection import ClientConnection, Reply
 from clusterkit.runtime import now
-from clusterkit.store.ring import RingBackend
+from clusterkit.services.store.ring import RingBackend
 from clusterkit.testing import SimCluster
 from clusterkit.testing.path import Conditions
 from clusterkit.testing.sim_cluster import COOKIE

@@ -7,14 +7,14 @@ from dataclasses import asdict
 import pytest
 
 from clusterkit import Config, ConfigError, Lagged, MailboxFull, NodeDown, TopicMessage, UsageError, connect
-from clusterkit.admin.status.warning_rows import SlowSubscribers
-from clusterkit.client.connection import ClientConnection
-from clusterkit.client.connector import Connector
-from clusterkit.client.operations import OPERATIONS, Operations
+from clusterkit.core.transport.link import OVERHEAD
+from clusterkit.node.admin.status.warning_rows import SlowSubscribers
+from clusterkit.node.client.connection import ClientConnection
+from clusterkit.node.client.connector import Connector
+from clusterkit.node.client.operations import OPERATIONS, Operations
 from clusterkit.runtime import wall_time
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
-from clusterkit.transport.link import OVERHEAD
 from tests.simulation.admin.test_status_warnings import problems
 
 pytestmark = pytest.mark.simulation
@@ -124,7 +124,7 @@ async def test_a_request_that_was_accepted_slowly_does_not_outrank_the_next_one(
         await asyncio.sleep(delays.pop() if delays else 0)
         await perform(operations, timeout, messages)
 
-    monkeypatch.setattr("clusterkit.client.gateway.OPERATIONS", {**OPERATIONS, "topic.publish_nowait": slowly})
+    monkeypatch.setattr("clusterkit.node.client.gateway.OPERATIONS", {**OPERATIONS, "topic.publish_nowait": slowly})
     async with cluster() as (sim, x, _):
         door, states = x.topic("door", history=1), [bytes(40_000), b"open" * 10_000]  # each needs its own request
         async with outage(sim) if is_late else nullcontext():

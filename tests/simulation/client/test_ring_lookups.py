@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from clusterkit import ArgumentTypeError, ConfigError, EmptyRing, GenServer, Node, NoSuchMethod, call, connect
-from clusterkit.client.gateway import OPERATIONS
+from clusterkit.node.client.gateway import OPERATIONS
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
 from tests.simulation.client.test_departing_members import client_of, leave, move, remove, stop

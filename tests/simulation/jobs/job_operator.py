@@ -191,5 +191,7 @@ class JobOperator(Operator):
 async def a_day_with_jobs(actions=None) -> JobOperator:
     """Run the scenario for one seed."""
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr("clusterkit.store.client.places.PARTITIONS", 5)  # moving all 256 would take most of the time
+        patched.setattr(
+            "clusterkit.services.store.routing.places.PARTITIONS", 5
+        )  # moving all 256 would take most of the time
         return await JobOperator(actions).play()

@@ -59,7 +59,9 @@ class Run:
         self._is_sending = asyncio.Event()
         self._functions = [self._define(kind) for kind in self.kinds]
 
-        monkeypatch.setattr("clusterkit.store.client.places.PARTITIONS", 5)  # moving 256 would take most of the time
+        monkeypatch.setattr(
+            "clusterkit.services.store.routing.places.PARTITIONS", 5
+        )  # moving 256 would take most of the time
         if chance.random() < 0.5:  # a dispatcher only gives advice, and would hide the mistakes of workers
             monkeypatch.setattr(JobBacklog, "_is_limited", lambda *_: False)
         next_block = Rates.next_block

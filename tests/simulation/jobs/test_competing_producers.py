@@ -11,7 +11,7 @@ from clusterkit.jobs.model.uniqueness import POINTERS, Holder
 from clusterkit.jobs.storage.expiry import Expiry
 from clusterkit.jobs.storage.table import JobTable
 from clusterkit.jobs.working.attempt import JobAttempt
-from clusterkit.store.store import Store
+from clusterkit.services.store.store import Store
 from clusterkit.testing import simulate
 from tests.simulation.jobs.job_producers import contest
 from tests.support import idle

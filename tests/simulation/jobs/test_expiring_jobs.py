@@ -6,9 +6,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from clusterkit import ConfigError, JobExpired, current_job, job
-from clusterkit.admin.jobs import measure_jobs
 from clusterkit.jobs.storage.expiry import Expiry
 from clusterkit.jobs.storage.table import JobTable
+from clusterkit.node.admin.jobs import measure_jobs
 from clusterkit.runtime import wall_time
 from clusterkit.testing import SimCluster
 

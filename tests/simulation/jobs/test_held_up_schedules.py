@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from clusterkit import ConfigError, RetryJob, cron, job
-from clusterkit.admin.jobs import measure_jobs
-from clusterkit.admin.status.problems import Thresholds
-from clusterkit.admin.status.warning_rows import FailingJobs
 from clusterkit.jobs.dispatch import schedules
+from clusterkit.node.admin.jobs import measure_jobs
+from clusterkit.node.admin.status.problems import Thresholds
+from clusterkit.node.admin.status.warning_rows import FailingJobs
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from clusterkit import job
-from clusterkit.store import updates
+from clusterkit.services.store import updates
 from clusterkit.testing import SimCluster
 
 

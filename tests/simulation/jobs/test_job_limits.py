@@ -13,8 +13,8 @@ import pytest
 from clusterkit import ConfigError, JobFailed, current_job, job
 from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.runtime import now
-from clusterkit.store.client import pages
-from clusterkit.store.replication.feed import Feed
+from clusterkit.services.store.replication.feed import Feed
+from clusterkit.services.store.routing import pages
 from clusterkit.testing import SimCluster
 
 simulation = pytest.mark.simulation(seed=1)

@@ -7,7 +7,7 @@ from datetime import datetime
 import pytest
 
 from clusterkit import ConfigError, cron, current_job, job
-from clusterkit.admin.status.health import job_problems
+from clusterkit.node.admin.status.health import job_problems
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation

@@ -6,7 +6,7 @@ import pytest
 
 from clusterkit import NoQuorum, job
 from clusterkit.jobs.member import Jobs
-from clusterkit.store.store import Store
+from clusterkit.services.store.store import Store
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation(seeds=1)

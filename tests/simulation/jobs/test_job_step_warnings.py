@@ -5,7 +5,7 @@ from collections import defaultdict
 import pytest
 
 from clusterkit import JobFailed, current_job, job
-from clusterkit.system.logs import PROCESS_WARNINGS
+from clusterkit.base.system.logs import PROCESS_WARNINGS
 from tests.simulation.jobs.test_job_steps import outcome, working
 
 pytestmark = pytest.mark.simulation(seed=1)

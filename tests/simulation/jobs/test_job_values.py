@@ -11,7 +11,7 @@ import pytest
 from clusterkit import ConfigError, JobEnded, JobFailed, MessageTooLarge, NoQuorum, UnknownJob, current_job, job
 from clusterkit.jobs.storage.inbox import JobInbox
 from clusterkit.jobs.storage.table import JobTable
-from clusterkit.store.store import Store
+from clusterkit.services.store.store import Store
 from tests.simulation.jobs.test_job_steps import Receipt, double, leftovers, nap, outcome, states, working
 
 pytestmark = pytest.mark.simulation(seed=1)

@@ -8,12 +8,12 @@ from itertools import pairwise
 import pytest
 
 from clusterkit import ConfigError, JobFailed, NoQuorum, current_job, job
-from clusterkit.admin.jobs import measure_jobs
-from clusterkit.admin.status.problems import Thresholds
-from clusterkit.admin.status.warning_rows import FailingJobs
 from clusterkit.jobs.declaring import declarations
 from clusterkit.jobs.dispatch import schedules
 from clusterkit.jobs.storage.schedule_table import ScheduleTable
+from clusterkit.node.admin.jobs import measure_jobs
+from clusterkit.node.admin.status.problems import Thresholds
+from clusterkit.node.admin.status.warning_rows import FailingJobs
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from clusterkit.admin.status.health import outbox_problems
 from clusterkit.jobs.model.outbox import OUTBOX
 from clusterkit.jobs.transactions import drainer
+from clusterkit.node.admin.status.health import outbox_problems
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation(seed=1)

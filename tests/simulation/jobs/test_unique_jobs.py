@@ -10,7 +10,7 @@ from clusterkit import ConfigError, Conflict, NoQuorum, current_job, hooks, job
 from clusterkit.jobs.model.uniqueness import POINTERS
 from clusterkit.jobs.storage.adding import add_prepared
 from clusterkit.jobs.storage.table import JobTable
-from clusterkit.store.store import Store
+from clusterkit.services.store.store import Store
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation

@@ -16,8 +16,8 @@ from itertools import count
 import pytest
 
 from clusterkit import GenServer, OperationError, call, connect
-from clusterkit.keyed.model import receipts
 from clusterkit.runtime import rng
+from clusterkit.services.keyed.model import receipts
 from clusterkit.testing import Conditions, SimCluster, simulate
 from clusterkit.testing.sim_cluster import COOKIE
 
@@ -176,7 +176,9 @@ class Bank:
 async def a_day_at_the_bank(is_plain=False):
     bank = Bank(is_plain)
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr("clusterkit.store.client.places.PARTITIONS", 5)  # moving all 256 would take most of the time
+        patched.setattr(
+            "clusterkit.services.store.routing.places.PARTITIONS", 5
+        )  # moving all 256 would take most of the time
         if bank.chance.random() < 0.7:  # so that most repeats find a receipt that has moved
             patched.setattr(receipts, "_MOVE_NAMES", 1)
             patched.setattr(receipts, "_MOVE_COUNT", 1)

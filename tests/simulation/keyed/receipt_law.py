@@ -216,7 +216,9 @@ class History:
 def violations(seed, has_threads=False):
     history = History(seed, has_threads)
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr("clusterkit.store.client.places.PARTITIONS", 5)  # moving all 256 would take most of the time
+        patched.setattr(
+            "clusterkit.services.store.routing.places.PARTITIONS", 5
+        )  # moving all 256 would take most of the time
         if has_threads:
             asyncio.run(history.play())
         else:

@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from clusterkit import GenServer, JobFailed, ResultLost, call, current_job, job
-from clusterkit.keyed import repeating
+from clusterkit.services.keyed import repeating
 from clusterkit.testing import Conditions, SimCluster
 
 pytestmark = pytest.mark.simulation(seed=1)

@@ -7,9 +7,9 @@ from itertools import pairwise
 import pytest
 
 from clusterkit import DeadLetter, GenServer, alarm, call
-from clusterkit.keyed.alarms import watched_runs
-from clusterkit.keyed.state.actor_state import ActorState
 from clusterkit.runtime import now
+from clusterkit.services.keyed.alarms import watched_runs
+from clusterkit.services.keyed.state.actor_state import ActorState
 from clusterkit.testing import SimCluster
 from tests.support.carts import key_owned_by
 
@@ -72,7 +72,7 @@ class Site:
 
 @pytest.fixture(autouse=True)
 def _few_partitions(monkeypatch):
-    monkeypatch.setattr("clusterkit.store.client.places.PARTITIONS", 5)
+    monkeypatch.setattr("clusterkit.services.store.routing.places.PARTITIONS", 5)
 
 
 @pytest.mark.parametrize(

@@ -9,9 +9,9 @@ import pytest
 
 from clusterkit import CallTimeout
 from clusterkit.jobs.model import transitions
-from clusterkit.keyed import repeating
-from clusterkit.keyed.model.receipts import BEGUN, Receipts
-from clusterkit.keyed.running.receipt_gate import ReceiptGate
+from clusterkit.services.keyed import repeating
+from clusterkit.services.keyed.model.receipts import BEGUN, Receipts
+from clusterkit.services.keyed.running.receipt_gate import ReceiptGate
 from tests.simulation.keyed import receipt_law, transfer_law
 from tests.simulation.keyed.bank import a_day_at_the_bank, violations
 from tests.support import idle

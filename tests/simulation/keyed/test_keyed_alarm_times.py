@@ -80,7 +80,7 @@ async def test_overdue_keys_in_trouble_do_not_stop_the_others(trouble):
 
 
 async def test_a_large_backlog_leaves_no_idle_actors_behind(monkeypatch):
-    monkeypatch.setattr("clusterkit.keyed.holder._MANY", 5)
+    monkeypatch.setattr("clusterkit.services.keyed.holder._MANY", 5)
     cls = device_class(rung := [], lasts=0.1)
     async with SimCluster("abc") as sim:
         devices = await come_back_after_a_day(sim, cls, [str(number) for number in range(30)], max_overdue=2)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from clusterkit import Actors, CallTimeout, GenServer, call, cast
-from clusterkit.keyed.state.actor_state import ActorState
+from clusterkit.services.keyed.state.actor_state import ActorState
 from clusterkit.testing import SimCluster
 from tests.support.carts import actor_ring, key_owned_by
 from tests.support.nodes import eventually

@@ -8,7 +8,7 @@ import pytest
 from pydantic import BaseModel
 
 from clusterkit import ConfigError, GenServer, GivenUp, NotSaved, call, register_type
-from clusterkit.admin.keyed import describe_state
+from clusterkit.node.admin.keyed import describe_state
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation(seed=1)

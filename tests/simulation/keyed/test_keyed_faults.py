@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from clusterkit import ClusterError, Config, Node
-from clusterkit.keyed.placement.handover import KeyHandover
-from clusterkit.keyed.running.activation import Activation
-from clusterkit.keyed.sender import Route
-from clusterkit.keyed.state.storage import SnapshotStore
 from clusterkit.runtime import rng
+from clusterkit.services.keyed.placement.handover import KeyHandover
+from clusterkit.services.keyed.running.activation import Activation
+from clusterkit.services.keyed.sender import Route
+from clusterkit.services.keyed.state.storage import SnapshotStore
 from clusterkit.testing import Conditions, SimCluster, simulate
 from tests.support.journals import Journal, Ledger, hold_journals
 from tests.support.plants import Plants

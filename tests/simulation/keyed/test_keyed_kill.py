@@ -22,8 +22,8 @@ from clusterkit import (
     alarm,
     call,
 )
-from clusterkit.admin.status.problems import Thresholds
-from clusterkit.admin.status.warning_rows import StuckHandlers
+from clusterkit.node.admin.status.problems import Thresholds
+from clusterkit.node.admin.status.warning_rows import StuckHandlers
 from clusterkit.runtime import rng
 from clusterkit.testing import SimCluster, simulate
 from tests.support.carts import Cart, actor_ring, count_actors, key_owned_by

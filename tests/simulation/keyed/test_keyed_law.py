@@ -12,9 +12,9 @@ interrupted before a task has made its change, and not killed in the time that a
 import pytest
 
 from clusterkit import GenServer
-from clusterkit.keyed.fields.schema import Schema
-from clusterkit.keyed.state.changes import ChangeTracker, Unsaved
-from clusterkit.keyed.state.saving import Saver
+from clusterkit.services.keyed.fields.schema import Schema
+from clusterkit.services.keyed.state.changes import ChangeTracker, Unsaved
+from clusterkit.services.keyed.state.saving import Saver
 from tests.simulation.keyed.keyed_law import compare_runs
 
 

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from clusterkit import GenServer, NoReply, NotSaved, ServerDown, Stop, UsageError, alarm, call, cast, on_loop
-from clusterkit.keyed.fields.saved_values import parse
-from clusterkit.keyed.model.snapshot import unpack_snapshot
 from clusterkit.runtime import now
+from clusterkit.services.keyed.fields.saved_values import parse
+from clusterkit.services.keyed.model.snapshot import unpack_snapshot
 from clusterkit.testing import isolated
 from tests.support.carts import actor_ring, count_writes, key_owned_by
 

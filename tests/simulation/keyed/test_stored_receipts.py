@@ -5,7 +5,7 @@ from base64 import b64decode
 import pytest
 
 from clusterkit import GenServer, IdReused, call
-from clusterkit.keyed.state.storage import MOVED, STATES
+from clusterkit.services.keyed.state.storage import MOVED, STATES
 from clusterkit.testing import SimCluster
 
 pytestmark = [pytest.mark.simulation(seed=1), pytest.mark.quick]

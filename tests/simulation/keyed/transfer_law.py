@@ -170,6 +170,8 @@ async def _error_of(sim, number):
 def violations(seed):
     history = History(seed)
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr("clusterkit.store.client.places.PARTITIONS", 5)  # moving all 256 would take most of the time
+        patched.setattr(
+            "clusterkit.services.store.routing.places.PARTITIONS", 5
+        )  # moving all 256 would take most of the time
         simulate(history.play, seed=seed)
     return history.problems

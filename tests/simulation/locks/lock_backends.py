@@ -12,14 +12,14 @@ from typing import Any
 from unittest.mock import patch
 
 from clusterkit.config import Config
-from clusterkit.disk.sqlite import SqliteFile
-from clusterkit.locks.database import DatabaseRegisters
-from clusterkit.locks.etcd import EtcdRegisters
-from clusterkit.locks.one_machine import KIND, OneMachine
-from clusterkit.locks.registers import Registers, Versioned
+from clusterkit.core.disk.sqlite import SqliteFile
 from clusterkit.runtime import Threads
-from clusterkit.store.protocol.operations import KeyOperation
-from clusterkit.store.sql.plan import EXPIRE, REGISTER, Plan, Row, Snapshot
+from clusterkit.services.locks.database import DatabaseRegisters
+from clusterkit.services.locks.etcd import EtcdRegisters
+from clusterkit.services.locks.one_machine import KIND, OneMachine
+from clusterkit.services.locks.registers import Registers, Versioned
+from clusterkit.services.store.protocol.operations import KeyOperation
+from clusterkit.services.store.sql.plan import EXPIRE, REGISTER, Plan, Row, Snapshot
 from tests.simulation.locks.lock_histories import LEASE, SECONDS, TIMEOUT, Channel, DriftingLoop, World
 from tests.support.lock_checker import Access
 from tests.support.registers import MemoryRegisters
@@ -43,7 +43,7 @@ class OneFile:
     def _boot(self, db: sqlite3.Connection) -> None:
         db.execute(f"PRAGMA synchronous = {FULL}")
         writers = SimpleNamespace(held=nullcontext, close=lambda: None)  # there is one connection, and no real file
-        with patch("clusterkit.locks.one_machine.WriterLock", lambda _: writers):
+        with patch("clusterkit.services.locks.one_machine.WriterLock", lambda _: writers):
             file = OneMachine(SqliteFile(Path("simulated"), KIND, db), Threads(1, "simulated"))
         file._boot = b"start %d" % len(self._files)
         file._recover()

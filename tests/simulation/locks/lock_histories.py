@@ -19,10 +19,10 @@ from types import TracebackType
 from typing import Any, TypeVar, TypeVarTuple
 
 from clusterkit.errors import ClusterError, LockLost, NoQuorum, StaleToken
-from clusterkit.locks.client import LockClient
-from clusterkit.locks.fence import Fence
-from clusterkit.locks.lock import Lock
-from clusterkit.locks.registers import Versioned
+from clusterkit.services.locks.client import LockClient
+from clusterkit.services.locks.fence import Fence
+from clusterkit.services.locks.lock import Lock
+from clusterkit.services.locks.registers import Versioned
 from clusterkit.testing.loop import SimulationLoop
 from clusterkit.testing.machine import Machine, here
 from tests.support.lock_checker import SIZES, Access, Event, RecordingRegisters

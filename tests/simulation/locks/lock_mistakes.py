@@ -6,17 +6,17 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from clusterkit.locks import fence, sharing, voting
-from clusterkit.locks.client import LockClient
-from clusterkit.locks.database import DatabaseRegisters
-from clusterkit.locks.etcd import EtcdRegisters
-from clusterkit.locks.lease import Observer
-from clusterkit.locks.lease_timer import LeaseTimer
-from clusterkit.locks.one_machine import OneMachine
-from clusterkit.locks.session import LockSession
-from clusterkit.locks.voter import Voter
-from clusterkit.locks.voter_file import VoterFile
-from clusterkit.locks.voters import VoterRegisters
+from clusterkit.services.locks import fence, sharing, voting
+from clusterkit.services.locks.client import LockClient
+from clusterkit.services.locks.database import DatabaseRegisters
+from clusterkit.services.locks.etcd import EtcdRegisters
+from clusterkit.services.locks.lease import Observer
+from clusterkit.services.locks.lease_timer import LeaseTimer
+from clusterkit.services.locks.one_machine import OneMachine
+from clusterkit.services.locks.session import LockSession
+from clusterkit.services.locks.voter import Voter
+from clusterkit.services.locks.voter_file import VoterFile
+from clusterkit.services.locks.voters import VoterRegisters
 from tests.simulation.locks.lock_backends import Etcd, OneFile, TwoRings
 from tests.simulation.locks.lock_voters import Voters
 

@@ -10,15 +10,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
-from clusterkit.disk.sqlite import SqliteFile
+from clusterkit.core.disk.sqlite import SqliteFile
+from clusterkit.core.gossip.state_directory import StateDirectory
 from clusterkit.errors import ClusterError, NodeDown
-from clusterkit.gossip.state_directory import StateDirectory
-from clusterkit.locks import voter_file
-from clusterkit.locks.registers import Registers, Versioned
-from clusterkit.locks.voter import Voter
-from clusterkit.locks.voter_file import VoterFile
-from clusterkit.locks.voters import Vote, VoterRegisters
-from clusterkit.locks.voting import Ballot, parse_vote
+from clusterkit.services.locks import voter_file
+from clusterkit.services.locks.registers import Registers, Versioned
+from clusterkit.services.locks.voter import Voter
+from clusterkit.services.locks.voter_file import VoterFile
+from clusterkit.services.locks.voters import Vote, VoterRegisters
+from clusterkit.services.locks.voting import Ballot, parse_vote
 from tests.simulation.locks.lock_histories import LEASE, Channel, DriftingLoop, World
 from tests.support.lock_checker import RecordingRegisters
 

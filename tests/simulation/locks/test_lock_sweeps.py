@@ -10,10 +10,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from clusterkit.locks.session import FAILURES
-from clusterkit.locks.sweeper import Sweeper
-from clusterkit.locks.voter_file import VoterFile
-from clusterkit.locks.voting import Floor
+from clusterkit.services.locks.session import FAILURES
+from clusterkit.services.locks.sweeper import Sweeper
+from clusterkit.services.locks.voter_file import VoterFile
+from clusterkit.services.locks.voting import Floor
 from tests.simulation.locks.lock_histories import Channel, DriftingLoop
 from tests.simulation.locks.lock_mistakes import Mistake
 from tests.simulation.locks.lock_voters import NAMES, Voters

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit.locks.client import LockClient
+from clusterkit.services.locks.client import LockClient
 from tests.simulation.locks.lock_backends import Etcd, OneFile, TwoRings
 from tests.simulation.locks.lock_histories import World, simulate_locks
 from tests.simulation.locks.lock_mistakes import MISTAKES

@@ -157,7 +157,7 @@ async def test_a_client_keeps_its_read_lock_during_a_deploy():
 @pytest.mark.parametrize("dead", [1, 4])
 async def test_dead_readers_do_not_fill_a_lock_that_has_no_writers(dead, monkeypatch):
     for module in ("record", "client"):
-        monkeypatch.setattr(f"clusterkit.locks.{module}.MAX_ENTRIES", 4)
+        monkeypatch.setattr(f"clusterkit.services.locks.{module}.MAX_ENTRIES", 4)
     async with SimCluster(3) as sim:
         readers = [await ask(sim["a"], shared=True) for _ in range(dead)]
         sim.crash("a")

@@ -13,7 +13,7 @@ from clusterkit.portal.scheduler.agent import Agent
 from clusterkit.portal.scheduler.processes import Running, WorkerProcesses
 from clusterkit.portal.scheduler.tasks import Task
 from clusterkit.runtime import now
-from clusterkit.store.changes import KeyDeleted, KeyPut, Synced
+from clusterkit.services.store.changes import KeyDeleted, KeyPut, Synced
 
 TASKS = {"work": Task(("work",), stop_timeout=2.0), "job": Task(("job",), restart="never", stop_timeout=2.0)}
 

@@ -12,7 +12,7 @@ from clusterkit.portal.keys import StoreKeys
 from clusterkit.portal.scheduler.agent import Agent
 from clusterkit.portal.scheduler.transfer import Transfer
 from clusterkit.runtime import now
-from clusterkit.store.local import LocalStore
+from clusterkit.services.store.local import LocalStore
 from clusterkit.testing import simulate
 from tests.simulation.portal.scheduler_hosts import TASKS, SimulatedProcesses, Way, World
 

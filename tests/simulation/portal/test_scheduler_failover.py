@@ -12,7 +12,7 @@ from clusterkit.portal import Portal, PortalClient
 from clusterkit.portal.keys import StoreKeys
 from clusterkit.portal.scheduler import Agent, Task, Transfer
 from clusterkit.runtime import Tasks
-from clusterkit.store.local import LocalStore
+from clusterkit.services.store.local import LocalStore
 from clusterkit.testing import SimCluster, simulate
 from tests.simulation.portal.scheduler_hosts import SimulatedProcesses, World
 

@@ -18,7 +18,7 @@ from collections import Counter
 from clusterkit import CallError, GenServer, Node, call
 from clusterkit.runtime import now
 from clusterkit.testing import Conditions, simulate
-from tests.simulation.membership.families import Families
+from tests.simulation.gossip.families import Families
 
 DURATIONS = ((0.4,), (2,), (3.5,), (0.01, 0.3, 3), (1, 8))
 CATCH_UP = 0.02  # seconds for which a child reads its sockets between two handlers

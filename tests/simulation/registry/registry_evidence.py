@@ -10,11 +10,11 @@ from dataclasses import dataclass, field
 from itertools import product
 
 from clusterkit import GenServer, Node, ServiceChanged, ServiceOffline, ServiceOnline
-from clusterkit.gossip.members import Lagged
-from clusterkit.registry.offers import Offer, ServiceEvent
-from clusterkit.registry.own_services import Registration
-from clusterkit.registry.services import ServiceStream
+from clusterkit.core.gossip.members import Lagged
 from clusterkit.runtime import now, rng
+from clusterkit.services.registry.offers import Offer, ServiceEvent
+from clusterkit.services.registry.own_services import Registration
+from clusterkit.services.registry.services import ServiceStream
 from tests.simulation.registry.fault_plans import Planned
 from tests.simulation.registry.service_histories import Key, Told
 

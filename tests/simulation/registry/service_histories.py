@@ -14,7 +14,7 @@ The announcing node puts the number of the announcement into the metadata, as "v
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
-from clusterkit.registry.offers import Offer, ServiceEvent, ServiceOffline, ServiceOnline
+from clusterkit.services.registry.offers import Offer, ServiceEvent, ServiceOffline, ServiceOnline
 
 Key = tuple[str, int, str, str]
 """Name and incarnation of a node, module and resource."""

@@ -4,9 +4,9 @@ from math import inf
 
 import pytest
 
-from clusterkit.registry import pool_waits
-from clusterkit.registry.pool_queue import PoolQueue
-from clusterkit.registry.pool_waits import Mailboxes
+from clusterkit.services.registry import pool_waits
+from clusterkit.services.registry.pool_queue import PoolQueue
+from clusterkit.services.registry.pool_waits import Mailboxes
 from tests.simulation.registry.pool_children_law import violations
 from tests.support.marks import with_long
 

@@ -4,10 +4,10 @@ from math import inf
 
 import pytest
 
-from clusterkit.kernel.kernel import Kernel
-from clusterkit.registry import pool
-from clusterkit.registry.pool_queue import PoolQueue
-from clusterkit.registry.pool_waits import Finding, Mailboxes, Watch
+from clusterkit.core.kernel.kernel import Kernel
+from clusterkit.services.registry import pool
+from clusterkit.services.registry.pool_queue import PoolQueue
+from clusterkit.services.registry.pool_waits import Finding, Mailboxes, Watch
 from tests.simulation.registry.pool_law import violations
 from tests.support.marks import with_long
 

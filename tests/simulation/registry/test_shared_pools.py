@@ -6,12 +6,12 @@ from functools import partial
 import pytest
 
 from clusterkit import CallTimeout, GenServer, NoSuchMethod, call, cast, deadline, hooks
-from clusterkit.gossip.members import PARENT_KEY
-from clusterkit.gossip.protocol.detection import STALL_KEY
-from clusterkit.kernel.address import Address
-from clusterkit.kernel.inbound import COMMAND_SERVER
-from clusterkit.registry.pool_waits import SERVICE
+from clusterkit.core.gossip.members import PARENT_KEY
+from clusterkit.core.gossip.protocol.detection import STALL_KEY
+from clusterkit.core.kernel.address import Address
+from clusterkit.core.kernel.inbound import COMMAND_SERVER
 from clusterkit.runtime import now
+from clusterkit.services.registry.pool_waits import SERVICE
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation

@@ -3,16 +3,16 @@
 from contextlib import suppress
 
 from clusterkit import CallError
-from clusterkit.gossip.evidence import Evidence
-from clusterkit.shards import tables
-from clusterkit.shards.drafts import Draft, Drafts, Witness
-from clusterkit.shards.handle import _Attempts
-from clusterkit.shards.rows import RowCodec
-from clusterkit.shards.server import Server
-from clusterkit.store import partitions
-from clusterkit.store.partitions import Partitions
-from clusterkit.store.protocol.operations import OK, Outcome
-from clusterkit.store.replication.member import StoreMember
+from clusterkit.core.gossip.evidence import Evidence
+from clusterkit.services.shards import tables
+from clusterkit.services.shards.drafts import Draft, Drafts, Witness
+from clusterkit.services.shards.handle import _Attempts
+from clusterkit.services.shards.rows import RowCodec
+from clusterkit.services.shards.server import Server
+from clusterkit.services.store import partitions
+from clusterkit.services.store.partitions import Partitions
+from clusterkit.services.store.protocol.operations import OK, Outcome
+from clusterkit.services.store.replication.member import StoreMember
 
 
 def always(value):

@@ -34,9 +34,9 @@ from unittest.mock import patch
 
 from clusterkit import ClusterError, Conflict
 from clusterkit.runtime import now
-from clusterkit.store import partitions
-from clusterkit.store.protocol import downtime
-from clusterkit.store.protocol.placement import PARTITIONS, slot_of
+from clusterkit.services.store import partitions
+from clusterkit.services.store.protocol import downtime
+from clusterkit.services.store.protocol.placement import PARTITIONS, slot_of
 from clusterkit.testing import simulate
 from tests.simulation.shards.lists import TABLE, Lists, PlannedError
 from tests.simulation.shards.lists_callers import Callers

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clusterkit.shards.routes import Routes
+from clusterkit.services.shards.routes import Routes
 from tests.simulation.shards.lists_bugs import plant
 from tests.simulation.shards.shards_law import violations
 from tests.support.marks import long

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from clusterkit.runtime import rng
-from clusterkit.store.protocol.leadership import Leadership
+from clusterkit.services.store.protocol.leadership import Leadership
 from clusterkit.testing import SimCluster
 from tests.simulation.store.store_operator import Operator
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from clusterkit import ClusterError, Conflict, NoQuorum
 from clusterkit.runtime import now
-from clusterkit.store.store import Store
+from clusterkit.services.store.store import Store
 
 KEYS = ("ada", "bob")
 

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from clusterkit import ClusterError, Config, JoinTimeout, Node, StoreDataLoss
-from clusterkit.disk.state_file import StateFile
+from clusterkit.core.disk.state_file import StateFile
 from clusterkit.runtime import rng
-from clusterkit.store.exclusive_file import Database
+from clusterkit.services.store.exclusive_file import Database
 from clusterkit.testing import Conditions, SimCluster
 from clusterkit.testing.machine import Machine, here
 from clusterkit.testing.sim_cluster import COOKIE

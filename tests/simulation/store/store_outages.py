@@ -19,8 +19,8 @@ import pytest
 
 from clusterkit import ClusterError
 from clusterkit.runtime import now, rng
-from clusterkit.store.protocol.leadership import Leadership
-from clusterkit.store.protocol.quorum import name_of, voters_of
+from clusterkit.services.store.protocol.leadership import Leadership
+from clusterkit.services.store.protocol.quorum import name_of, voters_of
 from clusterkit.testing import SimCluster
 from tests.simulation.store.store_rules import CONFIG, Evidence, disks_for, member_of, play
 

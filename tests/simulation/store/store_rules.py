@@ -19,13 +19,13 @@ import pytest
 
 from clusterkit import ClusterError, Config, Conflict, Node, StoreError
 from clusterkit.runtime import in_thread, now, rng
-from clusterkit.store import ring
-from clusterkit.store.protocol.entries import StoreEntry
-from clusterkit.store.protocol.events import Header
-from clusterkit.store.protocol.replica import Replica
-from clusterkit.store.replication.journal import Journal, _error_of
-from clusterkit.store.replication.member import StoreMember
-from clusterkit.store.store import Store
+from clusterkit.services.store import ring
+from clusterkit.services.store.protocol.entries import StoreEntry
+from clusterkit.services.store.protocol.events import Header
+from clusterkit.services.store.protocol.replica import Replica
+from clusterkit.services.store.replication.journal import Journal, _error_of
+from clusterkit.services.store.replication.member import StoreMember
+from clusterkit.services.store.store import Store
 from clusterkit.testing.history import History, Operation
 from clusterkit.testing.linearizability import Register, linearizable
 from clusterkit.testing.machine import here

@@ -8,9 +8,9 @@ import pytest
 
 from clusterkit import NoQuorum
 from clusterkit.runtime import Tasks, now
-from clusterkit.store.protocol.operations import KeyOperation
-from clusterkit.store.sql.lane import MAX_BATCH, DatabaseLane, Outdated
-from clusterkit.store.sql.postgres.places import Places
+from clusterkit.services.store.protocol.operations import KeyOperation
+from clusterkit.services.store.sql.lane import MAX_BATCH, DatabaseLane, Outdated
+from clusterkit.services.store.sql.postgres.places import Places
 from clusterkit.testing.loop import simulate
 
 TIMEOUT = 5.0

@@ -14,13 +14,13 @@ import pytest
 
 from clusterkit import NoQuorum
 from clusterkit.runtime import now
-from clusterkit.store.protocol import leadership, stream
-from clusterkit.store.protocol.leader import Leader
-from clusterkit.store.protocol.leadership import Leadership
-from clusterkit.store.protocol.operations import decide
-from clusterkit.store.protocol.replica import Replica, ReplicaStatus
-from clusterkit.store.replication.member import StoreMember
-from clusterkit.store.store import Store
+from clusterkit.services.store.protocol import leadership, stream
+from clusterkit.services.store.protocol.leader import Leader
+from clusterkit.services.store.protocol.leadership import Leadership
+from clusterkit.services.store.protocol.operations import decide
+from clusterkit.services.store.protocol.replica import Replica, ReplicaStatus
+from clusterkit.services.store.replication.member import StoreMember
+from clusterkit.services.store.store import Store
 from clusterkit.testing import SimCluster, simulate
 from tests.simulation.actors.actor_faults import all_of
 from tests.simulation.store.store_outages import members_that_stay_down

@@ -11,9 +11,9 @@ from dataclasses import replace
 import pytest
 
 from clusterkit import ClusterError, NoQuorum
-from clusterkit.admin.status.problems import Thresholds
-from clusterkit.admin.status.report import StatusRows
-from clusterkit.store.replication.member import StoreMember
+from clusterkit.node.admin.status.problems import Thresholds
+from clusterkit.node.admin.status.report import StatusRows
+from clusterkit.services.store.replication.member import StoreMember
 from clusterkit.testing import SimCluster, simulate
 from tests.simulation.store.store_copies import a_day_with_more_copies
 from tests.simulation.store.store_operator import an_ordinary_day

@@ -7,9 +7,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from clusterkit import NoQuorum
-from clusterkit.store.protocol.quorum import name_of, voters_of
-from clusterkit.store.replication import bookkeeper, presence
-from clusterkit.store.replication.handover import HandOver
+from clusterkit.services.store.protocol.quorum import name_of, voters_of
+from clusterkit.services.store.replication import bookkeeper, presence
+from clusterkit.services.store.replication.handover import HandOver
 from clusterkit.testing import Conditions
 from tests.simulation.store.state_directories import KEYS, machines_in
 

@@ -6,11 +6,11 @@ from functools import partial
 import pytest
 
 from clusterkit import Config
-from clusterkit.store.protocol.election import Elections
-from clusterkit.store.protocol.placement import CATALOG
-from clusterkit.store.protocol.reconfiguration import CALM
-from clusterkit.store.replication.calls import StoreCalls
-from clusterkit.store.replication.registrar import Registrar
+from clusterkit.services.store.protocol.election import Elections
+from clusterkit.services.store.protocol.placement import CATALOG
+from clusterkit.services.store.protocol.reconfiguration import CALM
+from clusterkit.services.store.replication.calls import StoreCalls
+from clusterkit.services.store.replication.registrar import Registrar
 from clusterkit.testing import Conditions, SimCluster
 from tests.support.counting import Work
 

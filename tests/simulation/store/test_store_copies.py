@@ -10,9 +10,9 @@ import logging
 import pytest
 
 from clusterkit import Config, ConfigError, GenServer, NoQuorum, alarm, call, job
-from clusterkit.admin.status.store_health import judge_copies
-from clusterkit.admin.stores import StoreCommands
-from clusterkit.settings.node import resolve_settings
+from clusterkit.node.admin.status.store_health import judge_copies
+from clusterkit.node.admin.stores import StoreCommands
+from clusterkit.node.settings.node import resolve_settings
 from clusterkit.testing import SimCluster, simulate
 from tests.simulation.store.store_copies import MODES, a_day_with_more_copies, vary_copies
 from tests.simulation.store.store_rules import disks_for, member_of

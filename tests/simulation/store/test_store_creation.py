@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from clusterkit import Config, StoreConflict, StoreDataLoss
-from clusterkit.store.protocol.catalog import STORE, text_of
+from clusterkit.services.store.protocol.catalog import STORE, text_of
 from clusterkit.testing import Conditions, SimCluster
 
 pytestmark = pytest.mark.simulation

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from clusterkit import Config
-from clusterkit.store.protocol import placement
-from clusterkit.store.replication.readers import Readers
+from clusterkit.services.store.protocol import placement
+from clusterkit.services.store.replication.readers import Readers
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation(seeds=1)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clusterkit.store.client import pages
+from clusterkit.services.store.routing import pages
 from clusterkit.testing import SimCluster, simulate
 
 

@@ -6,8 +6,8 @@ import logging
 import pytest
 
 from clusterkit import NoQuorum, StoreConflict
-from clusterkit.admin.status.store_health import judge_copies
-from clusterkit.admin.stores import StoreCommands
+from clusterkit.node.admin.status.store_health import judge_copies
+from clusterkit.node.admin.stores import StoreCommands
 from tests.simulation.store.state_directories import KEYS, machines_in
 
 pytestmark = pytest.mark.simulation

@@ -6,10 +6,10 @@ from contextlib import asynccontextmanager
 import pytest
 
 from clusterkit import Config
-from clusterkit.store.protocol import replica
-from clusterkit.store.protocol.placement import SMALL_RING, View, scale_of
-from clusterkit.store.protocol.reconfiguration import CALM, Reconfiguration
-from clusterkit.store.replication.calls import StoreCalls
+from clusterkit.services.store.protocol import replica
+from clusterkit.services.store.protocol.placement import SMALL_RING, View, scale_of
+from clusterkit.services.store.protocol.reconfiguration import CALM, Reconfiguration
+from clusterkit.services.store.replication.calls import StoreCalls
 from clusterkit.testing import Conditions, SimCluster
 from tests.support.counting import Work
 

@@ -6,7 +6,7 @@ import pytest
 
 from clusterkit import Config, NoQuorum
 from clusterkit.runtime import now
-from clusterkit.store.protocol import placement
+from clusterkit.services.store.protocol import placement
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation(seeds=1)

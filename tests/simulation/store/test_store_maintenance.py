@@ -9,10 +9,10 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from clusterkit.gossip import evidence
-from clusterkit.locks.voter import Voter
+from clusterkit.core.gossip import evidence
 from clusterkit.node.lifecycle import Lifecycle
-from clusterkit.store.protocol.placement import View
+from clusterkit.services.locks.voter import Voter
+from clusterkit.services.store.protocol.placement import View
 from clusterkit.testing import simulate
 from tests.simulation.store import store_maintenance as actions
 from tests.simulation.store.store_maintenance import ACTIONS, a_maintenance_day, availability

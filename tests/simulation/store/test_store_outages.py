@@ -6,9 +6,9 @@ import logging
 import pytest
 
 from clusterkit import NoQuorum
-from clusterkit.admin.metrics import Metrics
-from clusterkit.store.protocol import downtime
-from clusterkit.store.protocol.placement import CATALOG, View
+from clusterkit.node.admin.metrics import Metrics
+from clusterkit.services.store.protocol import downtime
+from clusterkit.services.store.protocol.placement import CATALOG, View
 from clusterkit.testing import SimCluster, simulate
 from tests.simulation.store.store_outages import (
     FILLING,

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from clusterkit import NoQuorum, StoreError, connect
-from clusterkit.store.protocol import replica
+from clusterkit.services.store.protocol import replica
 from clusterkit.testing import Conditions, SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
 

@@ -8,7 +8,7 @@ import asyncio
 import pytest
 
 from clusterkit import NoQuorum
-from clusterkit.store.replication.identity import IdentityCheck
+from clusterkit.services.store.replication.identity import IdentityCheck
 from tests.simulation.store.state_directories import KEYS, machines_in
 from tests.support.marks import long
 

@@ -8,8 +8,8 @@ import pytest
 
 from clusterkit import NoQuorum, OperationError, StoreError, connect
 from clusterkit.runtime import now
-from clusterkit.store.protocol import replica
-from clusterkit.store.retries import retried
+from clusterkit.services.store.protocol import replica
+from clusterkit.services.store.retries import retried
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
 from tests.simulation.store.test_store_repeats import REMEMBERED, busy_key, lose_reply

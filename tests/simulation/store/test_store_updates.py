@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from clusterkit import ConfigError, NoQuorum, StaleToken
-from clusterkit.store.updates import TURNS
+from clusterkit.services.store.updates import TURNS
 from clusterkit.testing import SimCluster, simulate
 
 

@@ -14,9 +14,9 @@ import pytest
 
 from clusterkit import Config, KeyDeleted, KeyPut, NoQuorum, Resynced, Store, Synced
 from clusterkit.runtime import now, rng
-from clusterkit.store.client.backlog import WatchBacklog
-from clusterkit.store.client.news import Progress, StoreNews
-from clusterkit.store.client.pages import Gathering, KeyUpdate, updates_in
+from clusterkit.services.store.routing.backlog import WatchBacklog
+from clusterkit.services.store.routing.news import Progress, StoreNews
+from clusterkit.services.store.routing.pages import Gathering, KeyUpdate, updates_in
 from clusterkit.testing import SimCluster, simulate
 from clusterkit.testing.path import Conditions
 from tests.support.marks import long

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from clusterkit import Config, NoQuorum, job
-from clusterkit.store.protocol.election import Elections
+from clusterkit.services.store.protocol.election import Elections
 from clusterkit.testing import SimCluster
 from tests.simulation.store.store_rules import disks_for
 

@@ -6,11 +6,11 @@ import pytest
 from pydantic import Field, create_model
 
 from clusterkit import Conflict, UsageError
-from clusterkit.store.limits import pack, unpack
-from clusterkit.store.protocol.operations import OK
-from clusterkit.system.logs import PROCESS_WARNINGS
+from clusterkit.base.system.logs import PROCESS_WARNINGS
+from clusterkit.core.values.typed import value_type_of
+from clusterkit.services.store.limits import pack, unpack
+from clusterkit.services.store.protocol.operations import OK
 from clusterkit.testing import SimCluster
-from clusterkit.values.typed import value_type_of
 
 pytestmark = pytest.mark.simulation(seed=1)
 numbers = count()

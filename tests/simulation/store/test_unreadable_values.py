@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from clusterkit import KeyPut, LocalStore, ValueUnreadable, message
+from clusterkit.core.values import message_types
 from clusterkit.testing import SimCluster
-from clusterkit.values import message_types
 
 pytestmark = pytest.mark.simulation(seed=1)
 

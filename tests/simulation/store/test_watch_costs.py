@@ -6,8 +6,8 @@ from contextlib import AsyncExitStack
 import pytest
 
 from clusterkit import KeyDeleted, KeyPut, NoQuorum, Resynced, Synced
-from clusterkit.store.client.news import PARTIAL
-from clusterkit.store.replication.readers import Readers
+from clusterkit.services.store.replication.readers import Readers
+from clusterkit.services.store.routing.news import PARTIAL
 from clusterkit.testing import SimCluster
 from tests.simulation.store.state_directories import KEYS, machines_in
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 import pytest
 
 from clusterkit import KeyPut, NoQuorum, Synced, ValueUnreadable, message
-from clusterkit.store.client import watch
-from clusterkit.store.replication.views import Views
+from clusterkit.services.store.replication.views import Views
+from clusterkit.services.store.routing import watch
 from clusterkit.testing import SimCluster
 from tests.simulation.store.store_rules import CONFIG
 

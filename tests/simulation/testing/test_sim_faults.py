@@ -198,7 +198,7 @@ async def test_a_pending_dial_of_a_crashed_node_neither_blocks_settling_nor_conn
 
 REPLAY = """
 from clusterkit.testing import simulate
-from tests.simulation.messages.calls_under_faults import calls_under_faults
+from tests.simulation.kernel.calls_under_faults import calls_under_faults
 print(*(simulate(calls_under_faults, seed=seed).trace for seed in (1, 2)))
 """
 

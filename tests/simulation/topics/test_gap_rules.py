@@ -8,9 +8,9 @@ import logging
 
 import pytest
 
+from clusterkit.services.topics.outbox import TopicOutbox
+from clusterkit.services.topics.peers import Peers
 from clusterkit.testing import simulate
-from clusterkit.topics.outbox import TopicOutbox
-from clusterkit.topics.peers import Peers
 from tests.simulation.topics.gap_rules import FAMILIES, Verdict, topics_with_gaps
 from tests.support import idle
 from tests.support.seeds import violations_by_seed

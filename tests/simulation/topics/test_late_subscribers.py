@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from clusterkit import GenServer, Lagged, UsageError, cast
-from clusterkit.client.streams import presence_of
+from clusterkit.node.client.streams import presence_of
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation

@@ -23,11 +23,11 @@ from clusterkit import (
     message,
     web,
 )
-from clusterkit.client.gateway import OPERATIONS
+from clusterkit.core.values.payload import encode
+from clusterkit.node.client.gateway import OPERATIONS
 from clusterkit.runtime import rng
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
-from clusterkit.values.payload import encode
 
 pytestmark = pytest.mark.simulation(seeds=2)
 

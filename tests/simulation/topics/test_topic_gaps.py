@@ -6,8 +6,8 @@ from contextlib import AsyncExitStack, suppress
 import pytest
 
 from clusterkit import Config, Lagged
+from clusterkit.services.topics.notes import Notes
 from clusterkit.testing import SimCluster
-from clusterkit.topics.notes import Notes
 
 pytestmark = pytest.mark.simulation
 

@@ -10,9 +10,9 @@ import pytest
 from pydantic import Field, RootModel, create_model
 
 from clusterkit import CacheGroup, Lagged, LoadFailed, UnsupportedPayload, ValueUnreadable, message
+from clusterkit.core.values import message_types
+from clusterkit.core.values.payload import Packed, encode
 from clusterkit.testing import SimCluster
-from clusterkit.values import message_types
-from clusterkit.values.payload import Packed, encode
 from tests.integration.cache.cache_source import Source
 
 pytestmark = [pytest.mark.simulation(seed=1), pytest.mark.quick]

@@ -12,7 +12,7 @@ from pydantic import Field, create_model
 from typing_extensions import TypedDict
 
 from clusterkit import Conflict, LocalStore, UsageError, ValueUnreadable
-from clusterkit.store.store import WriteId
+from clusterkit.services.store.store import WriteId
 from clusterkit.testing import SimCluster, simulate
 
 DUE = datetime(2027, 3, 1, 0, 30, tzinfo=ZoneInfo("Europe/Berlin"))

@@ -3,7 +3,7 @@
 from collections import Counter, deque
 from typing import Any
 
-from clusterkit.actors.supervision.events import (
+from clusterkit.core.actors.supervision.events import (
     Answer,
     Begun,
     ChildEnded,
@@ -26,7 +26,7 @@ from clusterkit.actors.supervision.events import (
     StopRequested,
     TryAgain,
 )
-from clusterkit.actors.supervision.machine import ChildState, Supervision
+from clusterkit.core.actors.supervision.machine import ChildState, Supervision
 from clusterkit.errors import ConfigError
 from tests.unit.actors.supervision_table import Row, TableChild, child_of
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from clusterkit import Child, GenServer, Supervisor, alarm, call, cast, on
-from clusterkit.actors.fields import fill_fields
+from clusterkit.core.actors.fields import fill_fields
 from clusterkit.testing import SimCluster
 
 

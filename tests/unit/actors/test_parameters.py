@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit.actors import parameters
+from clusterkit.core.actors import parameters
 
 
 def handler(self: Any, data: Later, /, frm: Later = None, *rest: Later, key: Later = None) -> Later:  # type: ignore[name-defined]  # noqa: F821

@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 import pytest
 
 from clusterkit import GenServer, MailboxFull, call, connect
-from clusterkit.actors.streams.ends import PULL
-from clusterkit.client.connection import ClientConnection
+from clusterkit.core.actors.streams.ends import PULL
+from clusterkit.node.client.connection import ClientConnection
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
 

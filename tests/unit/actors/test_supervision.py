@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit.actors.supervision.events import (
+from clusterkit.core.actors.supervision.events import (
     Answer,
     Begun,
     ChildEnded,
@@ -25,7 +25,7 @@ from clusterkit.actors.supervision.events import (
     StopRequested,
     TryAgain,
 )
-from clusterkit.actors.supervision.machine import ChildState, Supervision
+from clusterkit.core.actors.supervision.machine import ChildState, Supervision
 from clusterkit.errors import ConfigError
 from tests.unit.actors.supervision_runner import rehearse
 from tests.unit.actors.supervision_table import ROWS, Row

@@ -2,7 +2,7 @@
 
 from random import Random
 
-from clusterkit.actors.supervision.events import (
+from clusterkit.core.actors.supervision.events import (
     BackOff,
     Begun,
     ChildEnded,
@@ -14,7 +14,7 @@ from clusterkit.actors.supervision.events import (
     StartChild,
     StopChild,
 )
-from clusterkit.actors.supervision.machine import Supervision
+from clusterkit.core.actors.supervision.machine import Supervision
 
 PATIENT = ChildSpec("a", backoff=(1.0, 4.0))
 

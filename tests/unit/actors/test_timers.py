@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit.actors.timers import ActorTimers, Timer
+from clusterkit.core.actors.timers import ActorTimers, Timer
 from clusterkit.errors import ConfigError
 
 pytestmark = pytest.mark.simulation(seed=13)

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from clusterkit import ConfigError
-from clusterkit.admin.arguments import (
+from clusterkit.node.admin.arguments import (
     MAX_NAMES,
     checked_count,
     checked_flag,

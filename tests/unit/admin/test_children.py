@@ -6,14 +6,14 @@ import click
 import pytest
 from rich.console import Console
 
-from clusterkit.admin.status import health
-from clusterkit.admin.status.problems import Thresholds
-from clusterkit.admin.status.rows import BlockedLoops
 from clusterkit.cli.commands import check
 from clusterkit.cli.commands.ring import addressed, show_members
 from clusterkit.cli.commands.status import show_status
 from clusterkit.cli.top.frame import Snapshot, make_frame
 from clusterkit.cli.top.screen import draw
+from clusterkit.node.admin.status import health
+from clusterkit.node.admin.status.problems import Thresholds
+from clusterkit.node.admin.status.rows import BlockedLoops
 
 
 def member(name, **more):

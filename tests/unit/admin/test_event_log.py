@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from clusterkit.admin.event_log import (
+from clusterkit.node.admin.event_log import (
     MAX_EVENTS,
     MAX_KEPT,
     MAX_POLLS,

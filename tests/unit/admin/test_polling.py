@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from clusterkit.admin.polling import Items, PolledStreams, StreamItem
 from clusterkit.errors import MailboxFull, NodeDown
+from clusterkit.node.admin.polling import Items, PolledStreams, StreamItem
 from clusterkit.runtime import now
 
 pytestmark = pytest.mark.simulation

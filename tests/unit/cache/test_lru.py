@@ -2,7 +2,7 @@
 
 import pytest
 
-from clusterkit.cache.lru import OVERHEAD, Lru
+from clusterkit.services.cache.lru import OVERHEAD, Lru
 
 EACH = OVERHEAD + 11  # the size of an entry with a one-byte key and a ten-byte value
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from clusterkit.cache.replies import ABSENT, FAILED, HIT, LOADING, KeyRequest, Reply, read_reply
-from clusterkit.values.payload import decode, encode
+from clusterkit.core.values.payload import decode, encode
+from clusterkit.services.cache.replies import ABSENT, FAILED, HIT, LOADING, KeyRequest, Reply, read_reply
 
 
 def test_a_request_is_sent_as_its_fields():

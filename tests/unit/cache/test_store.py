@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
-from clusterkit.cache.invalidations import ALL, KEY, PREFIX, Invalidation, InvalidationLog
-from clusterkit.cache.lru import OVERHEAD
-from clusterkit.cache.store import (
+from clusterkit.errors import ConfigError, UnsupportedPayload
+from clusterkit.services.cache.invalidations import ALL, KEY, PREFIX, Invalidation, InvalidationLog
+from clusterkit.services.cache.lru import OVERHEAD
+from clusterkit.services.cache.store import (
     MAX_KEY,
     CacheEntry,
     CacheStore,
@@ -19,7 +20,6 @@ from clusterkit.cache.store import (
     entry_of,
     missing,
 )
-from clusterkit.errors import ConfigError, UnsupportedPayload
 
 NAN, INF = float("nan"), float("inf")
 NO_KEYS: list[object] = [None, 7, b"x", "", [], "x" * 1_025]

@@ -6,8 +6,8 @@ import logging
 import pytest
 
 from clusterkit import ConfigError
+from clusterkit.base.identity import check_name
 from clusterkit.cli.run.node import _OneLine
-from clusterkit.core.identity import check_name
 
 
 def line_of(error):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from clusterkit.cli.main import Settings, run, run_line
-from clusterkit.disk.local_group import LocalGroup
+from clusterkit.core.disk.local_group import LocalGroup
 
 
 @pytest.fixture(autouse=True)

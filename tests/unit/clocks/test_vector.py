@@ -12,8 +12,8 @@ import msgpack
 import pytest
 
 from clusterkit.clocks.vector import Causality, Stamp, VectorClock
+from clusterkit.core.values.payload import decode, encode
 from clusterkit.errors import ArgumentTypeError, ConfigError
-from clusterkit.values.payload import decode, encode
 
 
 def clock(**counts: int) -> VectorClock:

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from clusterkit import LocalStore, StateError, StoreError
-from clusterkit.disk.state_file import StateFile
+from clusterkit.core.disk.state_file import StateFile
 
 READ = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=0).execute('SELECT * FROM sqlite_master')"
 

@@ -11,15 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from clusterkit.disk import local_group
-from clusterkit.disk.local_dir import default_folder
-from clusterkit.disk.local_group import LocalGroup, running_groups, running_nodes
+from clusterkit.core.disk import local_group
+from clusterkit.core.disk.local_dir import default_folder
+from clusterkit.core.disk.local_group import LocalGroup, running_groups, running_nodes
 from clusterkit.errors import ConfigError, StateError
 
 COOKIE = "the first cookie"
 HOLD = """
 import sys, time
-from clusterkit.disk.local_group import LocalGroup
+from clusterkit.core.disk.local_group import LocalGroup
 place = LocalGroup.open("chat", "second")
 place.announce("chat@127.0.0.1:1")
 print(place.number, flush=True)

@@ -2,8 +2,8 @@
 
 import os
 
-from clusterkit.disk.local_group import LockedFile
-from clusterkit.system.forks import keep_from_children
+from clusterkit.base.system.forks import keep_from_children
+from clusterkit.core.disk.local_group import LockedFile
 
 
 def test_forked_child_keeps_a_file_that_reuses_a_closed_locks_descriptor(tmp_path):

@@ -10,7 +10,7 @@ from zlib import crc32
 import pytest
 
 from clusterkit import StoreError
-from clusterkit.disk.wal_pin import WalPin, claim_log
+from clusterkit.core.disk.wal_pin import WalPin, claim_log
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has descriptor locks")
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from clusterkit import StoreError
-from clusterkit.disk import mounts
+from clusterkit.core.disk import mounts
 
 ROOT = ("0:50", "/", "/")
 FILE = ("8:1", "/srv/shop.db", "/app/shop.db")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clusterkit.disk.replacing import replace_file
+from clusterkit.core.disk.replacing import replace_file
 
 
 @pytest.mark.parametrize("sync", [True, False])

@@ -4,8 +4,8 @@ from contextlib import closing
 
 import pytest
 
-from clusterkit.disk.local_group import LockedFile
-from clusterkit.disk.sites import Program, Site, SiteFile, Verdict
+from clusterkit.core.disk.local_group import LockedFile
+from clusterkit.core.disk.sites import Program, Site, SiteFile, Verdict
 
 SAMPLE = (  # of release 0.4.0: a line from before the node had a store, and the current one
     '{"key": "1", "path": "/srv/shop/state", "program": [10, 1, false, "/srv/shop/app.py", "ab"], "stores": []}\n'

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from clusterkit.disk.sqlite import connect
+from clusterkit.core.disk.sqlite import connect
 
 
 @pytest.mark.parametrize("name", ["a b.db", "a?mode=memory&.db", "a#b.db", "a%41.db", "größe.db"])

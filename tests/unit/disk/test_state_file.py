@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from clusterkit.core.identity import draw_incarnation
-from clusterkit.disk import sqlite
-from clusterkit.disk.state_file import FORMAT, Saved, StateFile
+from clusterkit.base.identity import draw_incarnation
+from clusterkit.core.disk import sqlite
+from clusterkit.core.disk.state_file import FORMAT, Saved, StateFile
 from clusterkit.errors import ConfigError, StateError, UsageError
 from tests.support.races import created_after_exists_check
 

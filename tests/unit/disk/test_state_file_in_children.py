@@ -4,13 +4,13 @@ import subprocess
 import sys
 from pathlib import Path
 
-from clusterkit.disk.state_file import StateFile
+from clusterkit.core.disk.state_file import StateFile
 
 PROGRAM = """
 import os, sys
 from pathlib import Path
 from clusterkit.errors import UsageError
-from clusterkit.disk.state_file import StateFile
+from clusterkit.core.disk.state_file import StateFile
 
 folder = Path(sys.argv[1])
 file = StateFile.open(folder, "a")

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from clusterkit.disk.state_file import Saved, StateFile
+from clusterkit.core.disk.state_file import Saved, StateFile
 
 SAMPLE = Path(__file__).parent / "samples" / "state_1.sqlite"
 INCARNATION = 794_354_201_395_200_002

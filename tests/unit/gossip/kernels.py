@@ -5,13 +5,13 @@ from types import TracebackType
 from typing import Any, Self
 
 from clusterkit import Config, Node
-from clusterkit.core.identity import NodeId
-from clusterkit.kernel.kernel import Kernel
+from clusterkit.base.identity import NodeId
+from clusterkit.core.kernel.kernel import Kernel
+from clusterkit.core.wire.channel import Reason
+from clusterkit.core.wire.proof import Party, prepare_cookies
 from clusterkit.runtime import now
 from clusterkit.testing.network import World
 from clusterkit.testing.path import Conditions
-from clusterkit.wire.channel import Reason
-from clusterkit.wire.proof import Party, prepare_cookies
 from tests.conftest import COOKIE
 
 PLAIN = Conditions(latency=0.001, jitter=0.0, fragmentation=0.0)

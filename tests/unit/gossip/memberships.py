@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any, TypeVar
 
-from clusterkit.core.identity import NodeId
-from clusterkit.gossip.members import MemberEvent, State
-from clusterkit.gossip.protocol.events import (
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.members import MemberEvent, State
+from clusterkit.core.gossip.protocol.events import (
     Effect,
     Event,
     LinkLost,
@@ -18,9 +18,9 @@ from clusterkit.gossip.protocol.events import (
     Send,
     Tick,
 )
-from clusterkit.gossip.protocol.membership import Membership
-from clusterkit.gossip.protocol.messages import RingMessage, pack, unpack
-from clusterkit.gossip.replication.frames import Full
+from clusterkit.core.gossip.protocol.membership import Membership
+from clusterkit.core.gossip.protocol.messages import RingMessage, pack, unpack
+from clusterkit.core.gossip.replication.frames import Full
 
 E = TypeVar("E", bound=Effect)
 M = TypeVar("M", bound=RingMessage)
@@ -157,7 +157,7 @@ class Mesh:
 def shown(event: MemberEvent) -> str:
     """Format an event briefly.
 
-    >>> from clusterkit.gossip.members import Member, MemberUp
+    >>> from clusterkit.core.gossip.members import Member, MemberUp
     >>> shown(MemberUp(Member(node_of("b"))))
     'Up b'
     """

@@ -7,8 +7,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit.errors import AddressError, ConfigError
-from clusterkit.gossip.discovery import (
+from clusterkit.core.gossip.discovery import (
     MAX_SEED_ADDRESSES,
     FoundSeeds,
     Seed,
@@ -18,7 +17,8 @@ from clusterkit.gossip.discovery import (
     read_ring,
     read_seeds,
 )
-from clusterkit.gossip.seed_table import SeedAddress
+from clusterkit.core.gossip.seed_table import SeedAddress
+from clusterkit.errors import AddressError, ConfigError
 from clusterkit.testing.loop import SimulatedEnvironment, SimulationLoop, running_simulation
 
 DNS = "dns+tcp://members.example:7022"

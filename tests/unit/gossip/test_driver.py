@@ -11,12 +11,11 @@ from random import Random
 import pytest
 
 from clusterkit import Node
-from clusterkit.core.identity import NodeId
-from clusterkit.disk.state_file import StateFile
-from clusterkit.errors import AuthFailed, NotInRing, OldIncarnation, PeerLeaving, UsageError, WrongRing
-from clusterkit.gossip.driver import MembershipDriver
-from clusterkit.gossip.members import MemberUp, State
-from clusterkit.gossip.protocol.events import (
+from clusterkit.base.identity import NodeId
+from clusterkit.core.disk.state_file import StateFile
+from clusterkit.core.gossip.driver import MembershipDriver
+from clusterkit.core.gossip.members import MemberUp, State
+from clusterkit.core.gossip.protocol.events import (
     Effect,
     Insert,
     Notify,
@@ -27,14 +26,15 @@ from clusterkit.gossip.protocol.events import (
     SetWeight,
     Stopped,
 )
-from clusterkit.gossip.protocol.membership import Membership
-from clusterkit.gossip.protocol.messages import FullState, ProbeAck, unpack
-from clusterkit.gossip.replication.frames import MembershipVerdict
-from clusterkit.gossip.state_directory import StateDirectory
-from clusterkit.kernel.events import DeadLetter
-from clusterkit.kernel.kernel import Kernel
+from clusterkit.core.gossip.protocol.membership import Membership
+from clusterkit.core.gossip.protocol.messages import FullState, ProbeAck, unpack
+from clusterkit.core.gossip.replication.frames import MembershipVerdict
+from clusterkit.core.gossip.state_directory import StateDirectory
+from clusterkit.core.kernel.events import DeadLetter
+from clusterkit.core.kernel.kernel import Kernel
+from clusterkit.core.wire.channel import Reason
+from clusterkit.errors import AuthFailed, NotInRing, OldIncarnation, PeerLeaving, UsageError, WrongRing
 from clusterkit.runtime import wall_time
-from clusterkit.wire.channel import Reason
 from tests.conftest import eventually
 from tests.unit.gossip.kernels import PORT, Floors
 

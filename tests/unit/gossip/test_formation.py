@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clusterkit import NodeId
-from clusterkit.core.worker_names import is_worker_name, node_name
-from clusterkit.gossip.formation import (
+from clusterkit.base.worker_names import is_worker_name, node_name
+from clusterkit.core.gossip.formation import (
     SeedReport,
     SeedState,
     count_machines,

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.key_owners import KeyOwners
+from clusterkit.core.gossip.members import Member, State
 from clusterkit.errors import EmptyRing
-from clusterkit.gossip.key_owners import KeyOwners
-from clusterkit.gossip.members import Member, State
 from clusterkit.hashring.ring import HashRing
 
 KEYS = [f"key {number}" for number in range(50)]

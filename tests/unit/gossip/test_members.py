@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from clusterkit import HashRing
-from clusterkit.core.identity import NodeId
-from clusterkit.gossip.members import (
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.members import (
     NOT_ANSWERED,
     Lagged,
     Member,

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 
 import pytest
 
+from clusterkit.core.gossip.metadata import OwnMetadata
+from clusterkit.core.values.message_types import message
+from clusterkit.core.values.payload import decode
 from clusterkit.errors import ConfigError, UnsupportedPayload, UsageError
-from clusterkit.gossip.metadata import OwnMetadata
 from clusterkit.runtime import now
-from clusterkit.values.message_types import message
-from clusterkit.values.payload import decode
 
 
 @message(name="tests.presence.Place")

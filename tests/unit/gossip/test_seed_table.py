@@ -4,9 +4,9 @@ import random
 
 import pytest
 
+from clusterkit.core.gossip.formation import SeedState
+from clusterkit.core.gossip.seed_table import LOOPS, SeedAddress, SeedRecord, SeedTable
 from clusterkit.errors import AuthFailed, EncryptionRequired, WrongRing
-from clusterkit.gossip.formation import SeedState
-from clusterkit.gossip.seed_table import LOOPS, SeedAddress, SeedRecord, SeedTable
 
 ADDRESSES = [SeedAddress(f"10.0.0.{number}:7022", None, f"10.0.0.{number}", 7022) for number in range(4)]
 SEED = ADDRESSES[0]

@@ -7,11 +7,11 @@ from itertools import count
 
 import pytest
 
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.discovery import Seeds
+from clusterkit.core.gossip.seeds import SeedDialer
+from clusterkit.core.kernel.kernel import Kernel
 from clusterkit.errors import AuthFailed, ConfigError, JoinTimeout, NameConflict, WrongNode, WrongRing
-from clusterkit.gossip.discovery import Seeds
-from clusterkit.gossip.seeds import SeedDialer
-from clusterkit.kernel.kernel import Kernel
 from tests.conftest import eventually
 from tests.unit.gossip.kernels import Floors
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from clusterkit.gossip import metadata
+from clusterkit.core.gossip import metadata
 
 
 @pytest.mark.parametrize("is_async", [False, True])

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
 from clusterkit.errors import ConfigError
 from clusterkit.hashring.nodes import (
     checked_count,

@@ -12,7 +12,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
 from clusterkit.errors import ConfigError, EmptyRing, UnknownNode
 from clusterkit.hashring.ketama import KETAMA
 from clusterkit.hashring.ring import HashRing

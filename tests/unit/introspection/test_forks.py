@@ -7,7 +7,7 @@ import pytest
 
 PARENT = """
 import asyncio, concurrent.futures.thread, os, signal, sys, threading
-from clusterkit.introspection import forks, heap
+from clusterkit.base.introspection import forks, heap
 
 def hold(*locks):
     holder = threading.Thread(target=lambda: [lock.acquire() for lock in locks])

@@ -6,7 +6,7 @@ import traceback
 
 import pytest
 
-from clusterkit.introspection import frames
+from clusterkit.base.introspection import frames
 
 
 def test_the_caller_is_found():

@@ -5,11 +5,11 @@ import subprocess
 import sys
 import threading
 
-from clusterkit.introspection.interpreter import target_of
+from clusterkit.base.introspection.interpreter import target_of
 
 
 def output_of(program, *flags):
-    command = [sys.executable, *flags, "-c", f"from clusterkit.introspection.interpreter import *\n{program}"]
+    command = [sys.executable, *flags, "-c", f"from clusterkit.base.introspection.interpreter import *\n{program}"]
     return subprocess.run(command, capture_output=True, text=True, check=True, timeout=120)
 
 

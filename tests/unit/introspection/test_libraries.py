@@ -12,7 +12,7 @@ import asyncpg
 import sentry_sdk
 from sentry_sdk.scope import ScopeType
 
-from clusterkit.introspection import libraries
+from clusterkit.base.introspection import libraries
 
 
 def test_an_init_var_is_recognized():
@@ -58,7 +58,7 @@ from django.contrib.contenttypes.models import ContentType
 from django.db import connections, models, transaction
 from django.db.backends.postgresql.base import DatabaseWrapper
 from django.test import TestCase
-from clusterkit.introspection import libraries
+from clusterkit.base.introspection import libraries
 
 with connections["default"].schema_editor() as editor:
     editor.create_model(ContentType)

@@ -4,7 +4,7 @@ import asyncio
 import contextvars
 import socket
 
-from clusterkit.introspection import loops
+from clusterkit.base.introspection import loops
 
 
 async def test_the_running_loop_is_found():

@@ -5,14 +5,14 @@ import os
 import subprocess
 import sys
 
-from clusterkit.introspection.runners import runs_tests
+from clusterkit.base.introspection.runners import runs_tests
 
 PROGRAM = """
 import sys
 from django.conf import settings
 from django.core.management import execute_from_command_line
 from django.test import runner, utils
-from clusterkit.introspection.runners import django_test_worker, runs_django_tests
+from clusterkit.base.introspection.runners import django_test_worker, runs_django_tests
 
 def stop(_):
     sys.exit(runs_django_tests())
@@ -37,7 +37,7 @@ def test_a_test_run_is_recognized_from_its_start():
 
 
 PLUGIN = """
-from clusterkit.introspection.runners import runs_django_tests
+from clusterkit.base.introspection.runners import runs_django_tests
 
 seen = [runs_django_tests()]
 

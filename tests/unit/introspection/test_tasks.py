@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from clusterkit.introspection import tasks
+from clusterkit.base.introspection import tasks
 
 
 @asynccontextmanager

@@ -7,8 +7,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from clusterkit.processes.nursery import Nursery
-from clusterkit.system.forks import open_descriptors
+from clusterkit.base.system.forks import open_descriptors
+from clusterkit.core.processes.nursery import Nursery
 from tests.conftest import eventually
 
 WAIT = 30.0

@@ -8,10 +8,10 @@ import pytest
 from pydantic import create_model
 
 from clusterkit import FailJob
+from clusterkit.core.values.payload import PayloadError
 from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.jobs.model.history import Step
 from clusterkit.jobs.running.step_results import Results
-from clusterkit.values.payload import PayloadError
 
 MODELS = """
 import dataclasses, enum, typing

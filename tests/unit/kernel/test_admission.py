@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from clusterkit.kernel.admission import (
+from clusterkit.core.kernel.admission import (
     OUTBOX,
     Admission,
     Load,

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
+from clusterkit.core.kernel.calls import Call
+from clusterkit.core.kernel.kernel import Kernel
+from clusterkit.core.kernel.mailbox import Inbox
+from clusterkit.core.transport.link import Link
+from clusterkit.core.values.payload import encode
+from clusterkit.core.wire.messages import Op
 from clusterkit.errors import ProtocolError
-from clusterkit.kernel.calls import Call
-from clusterkit.kernel.kernel import Kernel
-from clusterkit.kernel.mailbox import Inbox
-from clusterkit.transport.link import Link
-from clusterkit.values.payload import encode
-from clusterkit.wire.messages import Op
 from tests.unit.kernel.pairs import Ears, linked, open_inbox
 
 pytestmark = pytest.mark.simulation(seed=14)

@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 
 from clusterkit.config import Config
+from clusterkit.core.kernel import inbound
+from clusterkit.core.kernel.large.receiver import PIECES, UNNUMBERED
+from clusterkit.core.kernel.mailbox import Mailbox, Overflow
+from clusterkit.core.values.payload import encode
+from clusterkit.core.values.signatures import UNTYPED
 from clusterkit.errors import LinkFull, MailboxFull, MessageTooLarge, NodeDown, ProtocolError
-from clusterkit.kernel import inbound
-from clusterkit.kernel.large.receiver import PIECES, UNNUMBERED
-from clusterkit.kernel.mailbox import Mailbox, Overflow
-from clusterkit.values.payload import encode
-from clusterkit.values.signatures import UNTYPED
 from tests.unit.kernel.pairs import SOON, Pair, linked, open_inbox
 
 pytestmark = pytest.mark.simulation(seed=5)

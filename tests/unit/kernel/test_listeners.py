@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from clusterkit.core.event_queue import LatestEvents
-from clusterkit.core.identity import NodeId
+from clusterkit.base.event_queue import LatestEvents
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.members import Lagged, Member, MemberDown, MemberJoined, MemberUp
+from clusterkit.core.kernel.listeners import EventStream, Listeners
 from clusterkit.errors import UsageError
-from clusterkit.gossip.members import Lagged, Member, MemberDown, MemberJoined, MemberUp
-from clusterkit.kernel.listeners import EventStream, Listeners
 
 MEMBER = Member(NodeId("a", "127.0.0.1", 7022, 5))
 UP, DOWN, JOINED = MemberUp(MEMBER), MemberDown(MEMBER), MemberJoined(MEMBER)

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from clusterkit.kernel.losses import LossLog
+from clusterkit.core.kernel.losses import LossLog
 
 
 async def test_each_loss_after_the_close_is_logged_at_once(caplog):

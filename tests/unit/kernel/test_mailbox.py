@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
+from clusterkit.core.kernel.address import Address
+from clusterkit.core.kernel.calls import Call
+from clusterkit.core.kernel.mailbox import Inbox, Mailbox, Overflow
+from clusterkit.core.kernel.request import CALL, CAST, SIGNAL, STOP, Request
+from clusterkit.core.transport.link import Link
 from clusterkit.errors import ConfigError
-from clusterkit.kernel.address import Address
-from clusterkit.kernel.calls import Call
-from clusterkit.kernel.mailbox import Inbox, Mailbox, Overflow
-from clusterkit.kernel.request import CALL, CAST, SIGNAL, STOP, Request
-from clusterkit.transport.link import Link
 
 HERE, THERE = NodeId("a", "127.0.0.1", 7022, 1), NodeId("b", "127.0.0.1", 7022, 2)
 LINK: Any = object()  # an inbox only compares links

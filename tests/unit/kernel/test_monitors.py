@@ -5,12 +5,12 @@ from collections.abc import Iterator
 
 import pytest
 
+from clusterkit.core.kernel import monitors
+from clusterkit.core.kernel.address import Address
+from clusterkit.core.kernel.kernel import Kernel
+from clusterkit.core.kernel.mailbox import Inbox
+from clusterkit.core.kernel.monitors import Monitor
 from clusterkit.errors import UsageError
-from clusterkit.kernel import monitors
-from clusterkit.kernel.address import Address
-from clusterkit.kernel.kernel import Kernel
-from clusterkit.kernel.mailbox import Inbox
-from clusterkit.kernel.monitors import Monitor
 from tests.unit.kernel.pairs import SOON, Ears, Pair, end, linked, open_inbox
 
 pytestmark = pytest.mark.simulation(seed=11)

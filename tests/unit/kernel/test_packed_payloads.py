@@ -5,8 +5,8 @@ from decimal import Decimal
 import pytest
 
 from clusterkit import GenServer, Node, call
-from clusterkit.kernel.address import Address
-from clusterkit.values.payload import Packed, decode, encode
+from clusterkit.core.kernel.address import Address
+from clusterkit.core.values.payload import Packed, decode, encode
 
 COOKIE = "a cookie for packed payloads"
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from clusterkit import UsageError
-from clusterkit.kernel.telemetry import CALL_START, CALL_STOP, DEAD_LETTER, EVENTS, LINK_UP, Telemetry
+from clusterkit.core.kernel.telemetry import CALL_START, CALL_STOP, DEAD_LETTER, EVENTS, LINK_UP, Telemetry
 
 Told = list[tuple[str, str, str]]
 

@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
+from clusterkit.core.kernel.address import Address
+from clusterkit.core.kernel.calls import Call
+from clusterkit.core.kernel.mailbox import Inbox, Mailbox
+from clusterkit.core.kernel.request import CALL, CAST, Request
+from clusterkit.core.kernel.turns import AMBIENT, current_turn, cycle_text, deadline, inherited
+from clusterkit.core.transport.link import Link
 from clusterkit.errors import ConfigError, UsageError
-from clusterkit.kernel.address import Address
-from clusterkit.kernel.calls import Call
-from clusterkit.kernel.mailbox import Inbox, Mailbox
-from clusterkit.kernel.request import CALL, CAST, Request
-from clusterkit.kernel.turns import AMBIENT, current_turn, cycle_text, deadline, inherited
-from clusterkit.transport.link import Link
 
 HERE = NodeId("a", "127.0.0.1", 7022, 1)
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from clusterkit import GenServer, call
-from clusterkit.kernel.waits import Waiting, waiting_of
+from clusterkit.core.kernel.waits import Waiting, waiting_of
 from clusterkit.testing import isolated
 
 

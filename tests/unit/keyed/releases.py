@@ -6,8 +6,8 @@ from typing import Any
 from pydantic import create_model
 
 from clusterkit import message
-from clusterkit.keyed.fields.schema import Schema
-from clusterkit.keyed.model.snapshot import ActorSnapshot, pack_snapshot, unpack_snapshot
+from clusterkit.services.keyed.fields.schema import Schema
+from clusterkit.services.keyed.model.snapshot import ActorSnapshot, pack_snapshot, unpack_snapshot
 
 KINDS = ["dataclass", "frozen", "message", "model"]
 

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from clusterkit.disk.sqlite import SqliteFile
+from clusterkit.core.disk.sqlite import SqliteFile
+from clusterkit.core.gossip.state_directory import StateDirectory
 from clusterkit.errors import ClusterError, NodeDown
-from clusterkit.gossip.state_directory import StateDirectory
-from clusterkit.locks import voter_file
-from clusterkit.locks.voter import Voter
-from clusterkit.locks.voter_file import VoterFile
+from clusterkit.services.locks import voter_file
+from clusterkit.services.locks.voter import Voter
+from clusterkit.services.locks.voter_file import VoterFile
 
 
 class Cluster:

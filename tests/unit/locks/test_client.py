@@ -7,10 +7,10 @@ from math import inf
 import pytest
 
 from clusterkit.errors import LockTimeout, NoQuorum
-from clusterkit.locks.client import LockClient
-from clusterkit.locks.record import LockRecord
-from clusterkit.locks.registers import Versioned
 from clusterkit.runtime import now, rng
+from clusterkit.services.locks.client import LockClient
+from clusterkit.services.locks.record import LockRecord
+from clusterkit.services.locks.registers import Versioned
 from tests.support.registers import MemoryRegisters
 
 pytestmark = pytest.mark.simulation

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from clusterkit.errors import StaleToken, StateError, UsageError
-from clusterkit.locks.fence import Fence
+from clusterkit.services.locks.fence import Fence
 
 
 def enter(fence: Fence, token: int, name: str = "report") -> None:
@@ -57,7 +57,7 @@ def test_token_is_recorded_even_if_the_block_raises(tmp_path: Path) -> None:
 
 
 def test_other_processes_are_blocked_during_an_admit_block(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("clusterkit.locks.fence.WRITE_TIMEOUT", 0.01)
+    monkeypatch.setattr("clusterkit.services.locks.fence.WRITE_TIMEOUT", 0.01)
     one, other = Fence(tmp_path / "fence"), Fence(tmp_path / "fence")
     with one.admit("report", 1), pytest.raises(StateError, match=r"process \d+ holds"):
         enter(other, 2)

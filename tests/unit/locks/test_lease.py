@@ -1,6 +1,6 @@
 """When a session counts as silent: only after a whole lease in which one version was seen."""
 
-from clusterkit.locks.lease import HOLD, WATCH, Observer
+from clusterkit.services.locks.lease import HOLD, WATCH, Observer
 
 
 def test_a_session_is_silent_after_its_lease() -> None:

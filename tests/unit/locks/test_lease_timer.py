@@ -7,9 +7,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from clusterkit.jobs.working.lease import WorkerLease
-from clusterkit.locks.lease_timer import LeaseTimer
-from clusterkit.locks.session import LockSession
 from clusterkit.runtime import Tasks, now, wait_for_event
+from clusterkit.services.locks.lease_timer import LeaseTimer
+from clusterkit.services.locks.session import LockSession
 from tests.support.registers import MemoryRegisters
 
 DAY = 86_400.0  # so long that no renewal is due during a test
@@ -19,8 +19,8 @@ DAY = 86_400.0  # so long that no renewal is due during a test
 def suspend(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
     """Return a function that advances the machine's clock, while the loop's clock stands still."""
     suspensions: list[float] = []
-    monkeypatch.setattr("clusterkit.locks.lease_timer.waking_time", lambda: sum(suspensions))
-    monkeypatch.setattr("clusterkit.locks.lease_timer._TICK", 0.01)
+    monkeypatch.setattr("clusterkit.services.locks.lease_timer.waking_time", lambda: sum(suspensions))
+    monkeypatch.setattr("clusterkit.services.locks.lease_timer._TICK", 0.01)
     return suspensions.append
 
 

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from clusterkit.locks import finished_file, machine_history
-from clusterkit.locks.history import remember
-from clusterkit.locks.machine_history import MachineRegisters
-from clusterkit.locks.record import LockRecord, LockRequest
 from clusterkit.runtime import Threads
+from clusterkit.services.locks import finished_file, machine_history
+from clusterkit.services.locks.history import remember
+from clusterkit.services.locks.machine_history import MachineRegisters
+from clusterkit.services.locks.record import LockRecord, LockRequest
 
 SAMPLES = Path(__file__).parent / "samples"
 MAIL = "lock/shop/mail"

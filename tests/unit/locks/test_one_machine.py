@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from clusterkit.errors import StateError
-from clusterkit.locks import one_machine
-from clusterkit.locks.one_machine import OneMachine
-from clusterkit.locks.registers import Versioned
 from clusterkit.runtime import Threads
+from clusterkit.services.locks import one_machine
+from clusterkit.services.locks.one_machine import OneMachine
+from clusterkit.services.locks.registers import Versioned
 
 SAMPLE = Path(__file__).parent / "samples" / "locks-1.sqlite"
 

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
+from clusterkit.base.identity import NodeId
 from clusterkit.config import Config
-from clusterkit.core.identity import NodeId
+from clusterkit.core.gossip.members import Member, State
+from clusterkit.core.gossip.state_directory import StateDirectory
 from clusterkit.errors import ConfigError
-from clusterkit.gossip.members import Member, State
-from clusterkit.gossip.state_directory import StateDirectory
-from clusterkit.locks.places import META_KEY, LockPlace
+from clusterkit.services.locks.places import META_KEY, LockPlace
 
 
 def place(*addresses: str, ring: str = "shop", **files: str) -> LockPlace:

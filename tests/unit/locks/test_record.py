@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from clusterkit.errors import ConfigError, LockQueueFull, StateError
-from clusterkit.locks.record import MAX_ENTRIES, SHARED, LockRecord, LockRequest
+from clusterkit.services.locks.record import MAX_ENTRIES, SHARED, LockRecord, LockRequest
 
 
 def record(*sessions: str, size: int = 1) -> LockRecord:

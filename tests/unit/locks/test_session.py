@@ -5,10 +5,10 @@ from math import inf
 
 import pytest
 
-from clusterkit.locks.lease import HOLD, RENEW
-from clusterkit.locks.registers import Versioned
-from clusterkit.locks.session import LockSession
 from clusterkit.runtime import Tasks, now
+from clusterkit.services.locks.lease import HOLD, RENEW
+from clusterkit.services.locks.registers import Versioned
+from clusterkit.services.locks.session import LockSession
 
 LEASE = 10.0
 pytestmark = pytest.mark.simulation

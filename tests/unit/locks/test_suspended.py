@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from clusterkit.locks.session import LockSession
 from clusterkit.runtime import Tasks
+from clusterkit.services.locks.session import LockSession
 from tests.support.registers import MemoryRegisters
 
 HOUR = 3_600.0

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from clusterkit.locks import finished_file, machine_history
-from clusterkit.locks.machine_history import MachineRegisters
-from clusterkit.locks.record import LockRecord, LockRequest
-from clusterkit.locks.token_note import NOTE, TokenNote, read_note, write_note
 from clusterkit.runtime import Threads
+from clusterkit.services.locks import finished_file, machine_history
+from clusterkit.services.locks.machine_history import MachineRegisters
+from clusterkit.services.locks.record import LockRecord, LockRequest
+from clusterkit.services.locks.token_note import NOTE, TokenNote, read_note, write_note
 
 SAMPLE = Path(__file__).parent / "samples" / "locks-1.txt"
 LOCK = "lock/shop/report"

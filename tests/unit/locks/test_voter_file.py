@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from clusterkit.errors import StateError
-from clusterkit.locks import voter_file
-from clusterkit.locks.registers import Versioned
-from clusterkit.locks.voter_file import VoterFile
-from clusterkit.locks.voting import Ballot, Slot
-from clusterkit.store.protocol.lineage import Lineage, Run
+from clusterkit.services.locks import voter_file
+from clusterkit.services.locks.registers import Versioned
+from clusterkit.services.locks.voter_file import VoterFile
+from clusterkit.services.locks.voting import Ballot, Slot
+from clusterkit.services.store.protocol.lineage import Lineage, Run
 
 SAMPLE = Path(__file__).parent / "samples" / "locks-voter-1.sqlite"
 FREE = Versioned(0, None)

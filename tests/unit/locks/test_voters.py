@@ -5,10 +5,10 @@ from collections import Counter
 
 import pytest
 
-from clusterkit.locks.registers import Versioned
-from clusterkit.locks.voters import Vote, VoterRegisters
-from clusterkit.locks.voting import Ballot, Slot, accept, promise
 from clusterkit.runtime import rng
+from clusterkit.services.locks.registers import Versioned
+from clusterkit.services.locks.voters import Vote, VoterRegisters
+from clusterkit.services.locks.voting import Ballot, Slot, accept, promise
 
 
 @pytest.mark.simulation(seed=1)

@@ -1,7 +1,7 @@
 """The promises and accepts of one voter, and the conclusions drawn from several votes."""
 
-from clusterkit.locks.registers import Versioned
-from clusterkit.locks.voting import Ballot, Floor, Slot, accept, is_chosen, newest, parse_vote, promise
+from clusterkit.services.locks.registers import Versioned
+from clusterkit.services.locks.voting import Ballot, Floor, Slot, accept, is_chosen, newest, parse_vote, promise
 
 A1, B1, A2 = Ballot(1, 1, "a"), Ballot(1, 1, "b"), Ballot(1, 2, "a")
 STATE = Versioned(1, b"state")

@@ -1,7 +1,7 @@
 """A watch that continues after a break."""
 
 from clusterkit.portal.catch_up import CatchUp
-from clusterkit.store.changes import KeyDeleted, KeyPut, Resynced, Synced
+from clusterkit.services.store.changes import KeyDeleted, KeyPut, Resynced, Synced
 
 ADA, BOB = KeyPut("ada", "1", "1"), KeyPut("bob", "1", "2")
 

@@ -15,8 +15,8 @@ from clusterkit.errors import (
 )
 from clusterkit.portal.failures import CLOSING, error_of, response_of
 from clusterkit.portal.items import PortalItem
-from clusterkit.store.limits import unpack
-from clusterkit.store.table import Item as StoreItem
+from clusterkit.services.store.limits import unpack
+from clusterkit.services.store.table import Item as StoreItem
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import pytest
 
 from clusterkit.errors import ConfigError, Conflict
 from clusterkit.portal.items import PortalItem, check_value, conflict_of, item_of, text_of
-from clusterkit.store.table import Item as StoreItem
+from clusterkit.services.store.table import Item as StoreItem
 
 
 def test_values_are_text() -> None:

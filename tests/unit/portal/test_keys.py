@@ -7,8 +7,8 @@ import pytest
 from clusterkit.errors import ConfigError, Conflict
 from clusterkit.portal.items import PortalItem
 from clusterkit.portal.keys import StoreKeys
-from clusterkit.store.changes import KeyDeleted, KeyPut, Synced
-from clusterkit.store.local import LocalStore
+from clusterkit.services.store.changes import KeyDeleted, KeyPut, Synced
+from clusterkit.services.store.local import LocalStore
 
 
 @pytest.fixture

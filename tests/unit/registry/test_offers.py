@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.members import Lagged, Member, State
+from clusterkit.core.values.message_types import message
 from clusterkit.errors import ConfigError, UnsupportedPayload
-from clusterkit.gossip.members import Lagged, Member, State
-from clusterkit.registry.offers import (
+from clusterkit.services.registry.offers import (
     META_KEY,
     Catalogue,
     Offer,
@@ -27,7 +28,6 @@ from clusterkit.registry.offers import (
     required_by,
     unpack,
 )
-from clusterkit.values.message_types import message
 
 A = NodeId("a", "10.0.0.1", 7022, 5)
 B = NodeId("b", "10.0.0.2", 7022, 6)

@@ -3,9 +3,9 @@
 from collections.abc import Iterable
 from typing import Any
 
-from clusterkit.store.limits import pack
-from clusterkit.store.protocol.entries import Change, StoreEntry, Term
-from clusterkit.store.protocol.replica import Replica
+from clusterkit.services.store.limits import pack
+from clusterkit.services.store.protocol.entries import Change, StoreEntry, Term
+from clusterkit.services.store.protocol.replica import Replica
 
 REIGN = Term(1, "a/1", "1.a/1")
 

@@ -2,10 +2,10 @@
 
 from typing import Any
 
-from clusterkit.store import changes
-from clusterkit.store.changes import KeyDeleted, KeyPut, StoreEvent, Synced, WatchQueue, event_of
-from clusterkit.store.limits import pack
-from clusterkit.store.table import Record, Table
+from clusterkit.services.store import changes
+from clusterkit.services.store.changes import KeyDeleted, KeyPut, StoreEvent, Synced, WatchQueue, event_of
+from clusterkit.services.store.limits import pack
+from clusterkit.services.store.table import Record, Table
 
 
 class Store:

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from clusterkit import ConfigError, LocalStore, MessageTooLarge, StaleToken, UsageError
-from clusterkit.store.counters import Receipt, add, check_amount, fits_addition, sums
-from clusterkit.store.limits import pack
+from clusterkit.services.store.counters import Receipt, add, check_amount, fits_addition, sums
+from clusterkit.services.store.limits import pack
 from clusterkit.testing import simulate
 
 

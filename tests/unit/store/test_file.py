@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 
 from clusterkit.errors import StoreError, UsageError
-from clusterkit.store.file import StoreFile
-from clusterkit.store.limits import pack
-from clusterkit.store.table import Record
+from clusterkit.services.store.file import StoreFile
+from clusterkit.services.store.limits import pack
+from clusterkit.services.store.table import Record
 from tests.support.races import created_after_exists_check
 
 SAMPLE = Path(__file__).parent / "samples" / "format_1.sqlite"
 ADA = Record(pack({"pears": 2}), 1)
 HOLD = """
 import sys
-from clusterkit.store.file import StoreFile
+from clusterkit.services.store.file import StoreFile
 file = StoreFile.open(sys.argv[1])
 print("open", flush=True)
 sys.stdin.read()

@@ -7,7 +7,7 @@ import pytest
 
 from clusterkit import message
 from clusterkit.errors import ConfigError, MessageTooLarge, UnsupportedPayload, UsageError
-from clusterkit.store.limits import (
+from clusterkit.services.store.limits import (
     MAX_KEY,
     MAX_VALUE,
     check_key,

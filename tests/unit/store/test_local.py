@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from clusterkit.errors import ConfigError, Conflict, MessageTooLarge, StoreError, UsageError
-from clusterkit.store.changes import KeyDeleted, KeyPut, Synced
-from clusterkit.store.file import StoreFile
-from clusterkit.store.local import LocalStore
-from clusterkit.store.table import Item
+from clusterkit.services.store.changes import KeyDeleted, KeyPut, Synced
+from clusterkit.services.store.file import StoreFile
+from clusterkit.services.store.local import LocalStore
+from clusterkit.services.store.table import Item
 
 HUNG = 240.0  # seconds: a busy disk takes several for each write
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from clusterkit.core.version import RELEASE
-from clusterkit.store.replication.file_changes import is_continued, note_leave
-from clusterkit.store.sql.records import Record
+from clusterkit.base.version import RELEASE
+from clusterkit.services.store.replication.file_changes import is_continued, note_leave
+from clusterkit.services.store.sql.records import Record
 
 MEMBER = (
     b'{"ring":"shop","name":"shop-web-1","incarnation":7,"address":"10.0.0.1:7022","slot":"s","network":"n","system":"y",'

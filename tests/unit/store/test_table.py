@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from clusterkit.errors import Conflict
-from clusterkit.store.limits import pack
-from clusterkit.store.table import MAX_EXPIRED, Batch, Item, Record, Table, TableChange, item_of
+from clusterkit.services.store.limits import pack
+from clusterkit.services.store.table import MAX_EXPIRED, Batch, Item, Record, Table, TableChange, item_of
 
 
 def put(table: Table, key: str, value: Any, *, now: float = 0.0, ttl: float | None = None) -> str:

@@ -6,12 +6,12 @@ from contextlib import closing
 import pytest
 
 from clusterkit import StoreError
-from clusterkit.store.file import StoreFile
-from clusterkit.store.protocol.entries import NO_TERM, StoreEntry
-from clusterkit.store.protocol.events import Header
-from clusterkit.store.protocol.replica import Replica
-from clusterkit.store.replication.replica_file import FILE, ReplicaFile
-from clusterkit.store.table import Record
+from clusterkit.services.store.file import StoreFile
+from clusterkit.services.store.protocol.entries import NO_TERM, StoreEntry
+from clusterkit.services.store.protocol.events import Header
+from clusterkit.services.store.protocol.replica import Replica
+from clusterkit.services.store.replication.replica_file import FILE, ReplicaFile
+from clusterkit.services.store.table import Record
 
 WAL, WITNESS = f"{FILE}-wal", f"{FILE}-commits"
 HEADER = Header((1, "a"), Replica().status, Replica().last, ())

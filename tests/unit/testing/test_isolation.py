@@ -22,7 +22,7 @@ from clusterkit import (
     cast,
     on,
 )
-from clusterkit.kernel.exceptions import RemoteTraceback
+from clusterkit.core.kernel.exceptions import RemoteTraceback
 from clusterkit.testing import SimCluster, isolated
 from clusterkit.testing.loop import SimulationLoop
 

@@ -9,11 +9,11 @@ from dataclasses import replace
 import pytest
 
 from clusterkit import runtime
+from clusterkit.core.transport.base import Stream
 from clusterkit.testing.loop import running_simulation
 from clusterkit.testing.machine import Machine
 from clusterkit.testing.network import World
 from clusterkit.testing.path import Conditions
-from clusterkit.transport.base import Stream
 
 pytestmark = pytest.mark.simulation(seeds=3)
 SLOW = Conditions(latency=0.1, jitter=0.0, fragmentation=0.0)

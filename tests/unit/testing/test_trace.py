@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
+from clusterkit.core.transport.base import Stream
 from clusterkit.errors import UsageError
 from clusterkit.testing.loop import Trace, running_simulation, simulate
 from clusterkit.testing.network import World
 from clusterkit.testing.path import Conditions
-from clusterkit.transport.base import Stream
 
 
 async def conversation() -> str:

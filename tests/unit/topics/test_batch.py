@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.topics.batch import pack_batch, pack_message, unpack_batch
-from clusterkit.topics.outbox import OutgoingMessage, TopicBatch
-from clusterkit.values.payload import decode, encode
+from clusterkit.core.values.payload import decode, encode
+from clusterkit.services.topics.batch import pack_batch, pack_message, unpack_batch
+from clusterkit.services.topics.outbox import OutgoingMessage, TopicBatch
 
 NUMBERS = st.integers(0, 2**63)
 CHANGES = st.lists(st.tuples(st.text(max_size=5), NUMBERS, st.none() | st.text(max_size=5), st.booleans()))

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from clusterkit.base.event_queue import Lagged
 from clusterkit.clocks.hybrid import stamp_at
-from clusterkit.core.event_queue import Lagged
 from clusterkit.errors import ConfigError
-from clusterkit.topics.history import KeptMessage, TopicHistories, check_history, merge, with_gaps
+from clusterkit.services.topics.history import KeptMessage, TopicHistories, check_history, merge, with_gaps
 
 
 def post(number: int, node: str = "a", size: int = 0) -> KeptMessage:
@@ -89,7 +89,7 @@ def test_gap_is_marked_unless_another_nodes_history_covers_it():
 
 
 def test_a_forgotten_topic_is_known_until_its_history_is_full_again(monkeypatch):
-    monkeypatch.setattr("clusterkit.topics.history._MAX_FORGOTTEN", 1)
+    monkeypatch.setattr("clusterkit.services.topics.history._MAX_FORGOTTEN", 1)
     history = TopicHistories(max_size=1_000)
     for topic in "xyz":
         history.keep(topic, 1)

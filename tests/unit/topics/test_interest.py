@@ -3,9 +3,9 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.topics import interest as module
-from clusterkit.topics.interest import Entry, Interest, Subscriber
-from clusterkit.topics.names import is_pattern, matches
+from clusterkit.services.topics import interest as module
+from clusterkit.services.topics.interest import Entry, Interest, Subscriber
+from clusterkit.services.topics.names import is_pattern, matches
 
 NODES, TOPICS = ("a", "b", "c"), ("x1", "x2", "y1", "x*", "*1", "*")
 CHANGES = st.lists(

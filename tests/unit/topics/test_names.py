@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clusterkit.errors import ConfigError, UsageError
-from clusterkit.topics.names import Patterns, check_subscriber, check_topic, is_pattern, matches
+from clusterkit.services.topics.names import Patterns, check_subscriber, check_topic, is_pattern, matches
 
 
 @pytest.mark.parametrize("name", ["a", "room:42", "größe", "x" * 1_024, "a b\n", "room:*"])

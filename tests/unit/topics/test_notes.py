@@ -4,9 +4,9 @@ from math import inf
 
 import pytest
 
-from clusterkit.topics.batch import HEAD, NOTE, pack_batch, unpack_batch
-from clusterkit.topics.notes import ALL, Notes, is_missed, overlaps, owed
-from clusterkit.topics.outbox import OutgoingMessage, TopicOutbox
+from clusterkit.services.topics.batch import HEAD, NOTE, pack_batch, unpack_batch
+from clusterkit.services.topics.notes import ALL, Notes, is_missed, overlaps, owed
+from clusterkit.services.topics.outbox import OutgoingMessage, TopicOutbox
 
 
 def test_a_topic_keeps_its_latest_time():

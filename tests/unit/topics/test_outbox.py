@@ -5,7 +5,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.topics.outbox import OutgoingMessage, TopicBatch, TopicOutbox
+from clusterkit.services.topics.outbox import OutgoingMessage, TopicBatch, TopicOutbox
 
 ACTIONS = st.lists(
     st.one_of(

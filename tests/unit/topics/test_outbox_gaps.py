@@ -1,6 +1,6 @@
 """An outbox knows the topics that its peer may miss, and passes on the gaps of another publisher."""
 
-from clusterkit.topics.outbox import OutgoingMessage, TopicOutbox
+from clusterkit.services.topics.outbox import OutgoingMessage, TopicOutbox
 
 
 def test_messages_and_gaps_count_until_they_are_confirmed():

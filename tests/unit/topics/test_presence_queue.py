@@ -5,7 +5,7 @@ import random
 import pytest
 
 from clusterkit import Lagged
-from clusterkit.topics.presence_queue import PresenceChange, PresenceQueue
+from clusterkit.services.topics.presence_queue import PresenceChange, PresenceQueue
 
 
 def change(number, has_joined=True):

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.core.event_queue import Lagged
+from clusterkit.base.event_queue import Lagged
 from clusterkit.errors import ConfigError
-from clusterkit.topics.queue import MessageQueue, Overflow
+from clusterkit.services.topics.queue import MessageQueue, Overflow
 
 ACTIONS = st.lists(st.sampled_from(["put", "put", "put", "gap", "take"]), max_size=60)
 

@@ -8,21 +8,21 @@ from typing import Any, Self
 import msgpack
 
 from clusterkit import Config
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
+from clusterkit.core.transport.base import Stream
+from clusterkit.core.transport.handshaking import initiate
+from clusterkit.core.transport.link import Link
+from clusterkit.core.transport.links import Links
+from clusterkit.core.wire.channel import Reason
+from clusterkit.core.wire.handshake import Initiator, Proven
+from clusterkit.core.wire.outgoing import Lane, Outgoing
+from clusterkit.core.wire.proof import Party, Role, prepare_cookies
+from clusterkit.core.wire.record import Kind, Part, RecordReader, RecordWriter, part
+from clusterkit.core.wire.session import Resume
 from clusterkit.errors import ClusterError, JoinError, ProtocolError
 from clusterkit.runtime import entropy, now
 from clusterkit.testing.network import World
 from clusterkit.testing.path import Conditions
-from clusterkit.transport.base import Stream
-from clusterkit.transport.handshaking import initiate
-from clusterkit.transport.link import Link
-from clusterkit.transport.links import Links
-from clusterkit.wire.channel import Reason
-from clusterkit.wire.handshake import Initiator, Proven
-from clusterkit.wire.outgoing import Lane, Outgoing
-from clusterkit.wire.proof import Party, Role, prepare_cookies
-from clusterkit.wire.record import Kind, Part, RecordReader, RecordWriter, part
-from clusterkit.wire.session import Resume
 from tests.conftest import COOKIE, eventually
 
 LATENCY = 0.001

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from clusterkit.core.transport.racing import HEAD_START, connect_first, interleaved
 from clusterkit.runtime import now
-from clusterkit.transport.racing import HEAD_START, connect_first, interleaved
 
 pytestmark = pytest.mark.simulation
 

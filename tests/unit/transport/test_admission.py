@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from clusterkit import Config
+from clusterkit.core.transport import handshaking
+from clusterkit.core.transport.acceptor import source_of
+from clusterkit.core.wire.channel import Reason
+from clusterkit.core.wire.proof import OPENING_SIZE, Role, opening, prepare_cookies
 from clusterkit.errors import AuthFailed, JoinError, ListenError, NameConflict, OldIncarnation, PeerFull, PeerLeaving
 from clusterkit.runtime import now
-from clusterkit.transport import handshaking
-from clusterkit.transport.acceptor import source_of
-from clusterkit.wire.channel import Reason
-from clusterkit.wire.proof import OPENING_SIZE, Role, opening, prepare_cookies
 from tests.conftest import COOKIE
 from tests.unit.transport.linked_transports import (
     LATENCY,

@@ -5,8 +5,8 @@ import resource
 
 import pytest
 
-from clusterkit.transport import capacity
-from clusterkit.transport.capacity import ByteBudget, Occupancy, Throttle, connection_limit, raise_file_limit
+from clusterkit.core.transport import capacity
+from clusterkit.core.transport.capacity import ByteBudget, Occupancy, Throttle, connection_limit, raise_file_limit
 
 
 @pytest.mark.parametrize(("files", "limit"), [(1, 1), (256, 64), (10_000, 100), (resource.RLIM_INFINITY, 100)])

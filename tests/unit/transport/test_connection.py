@@ -6,12 +6,12 @@ from dataclasses import replace
 import pytest
 
 from clusterkit import Config
+from clusterkit.core.transport.connection import Connection
+from clusterkit.core.transport.link import Link
+from clusterkit.core.wire.channel import FLUSH_SIZE, Reason
+from clusterkit.core.wire.record import Kind, part
+from clusterkit.core.wire.session import Resume
 from clusterkit.runtime import now
-from clusterkit.transport.connection import Connection
-from clusterkit.transport.link import Link
-from clusterkit.wire.channel import FLUSH_SIZE, Reason
-from clusterkit.wire.record import Kind, part
-from clusterkit.wire.session import Resume
 from tests.conftest import eventually
 from tests.unit.transport.linked_transports import LATENCY, PLAIN, SOON, Caller, Floor, Stage, goodbye, put
 

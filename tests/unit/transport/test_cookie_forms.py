@@ -2,7 +2,7 @@
 
 import pytest
 
-from clusterkit.wire.proof import prepare_cookies
+from clusterkit.core.wire.proof import prepare_cookies
 from tests.unit.transport.linked_transports import Floor, Stage
 
 pytestmark = pytest.mark.simulation(seed=7)

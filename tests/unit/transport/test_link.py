@@ -7,14 +7,14 @@ from dataclasses import replace
 import pytest
 
 from clusterkit import Config
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
+from clusterkit.core.transport.connection import SHARE
+from clusterkit.core.transport.openings import CROSSING
+from clusterkit.core.transport.senders import Room
+from clusterkit.core.wire.outgoing import Fate, Lane
+from clusterkit.core.wire.proof import prepare_cookies
 from clusterkit.errors import OldIncarnation, WrongRing
 from clusterkit.runtime import now
-from clusterkit.transport.connection import SHARE
-from clusterkit.transport.openings import CROSSING
-from clusterkit.transport.senders import Room
-from clusterkit.wire.outgoing import Fate, Lane
-from clusterkit.wire.proof import prepare_cookies
 from tests.conftest import COOKIE, eventually
 from tests.unit.transport.linked_transports import LATENCY, PLAIN, SOON, Stage, out, put
 

@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from clusterkit.transport.link import Link
-from clusterkit.transport.openings import CROSSING
-from clusterkit.wire.proof import prepare_cookies
-from clusterkit.wire.record import Kind
-from clusterkit.wire.session import Resume
+from clusterkit.core.transport.link import Link
+from clusterkit.core.transport.openings import CROSSING
+from clusterkit.core.wire.proof import prepare_cookies
+from clusterkit.core.wire.record import Kind
+from clusterkit.core.wire.session import Resume
 from tests.conftest import COOKIE, eventually
 from tests.unit.transport.linked_transports import LATENCY, MOST, Caller, Floor, Stage, put
 

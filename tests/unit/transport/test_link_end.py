@@ -6,13 +6,13 @@ import logging
 import pytest
 
 from clusterkit import Config
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
+from clusterkit.core.transport.link import Link
+from clusterkit.core.transport.senders import Room
+from clusterkit.core.wire.channel import Reason
+from clusterkit.core.wire.outgoing import Lane
+from clusterkit.core.wire.proof import Role
 from clusterkit.runtime import now
-from clusterkit.transport.link import Link
-from clusterkit.transport.senders import Room
-from clusterkit.wire.channel import Reason
-from clusterkit.wire.outgoing import Lane
-from clusterkit.wire.proof import Role
 from tests.conftest import eventually
 from tests.unit.transport.linked_transports import LATENCY, SOON, Floor, Stage, out, put
 

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from clusterkit import Config
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
+from clusterkit.core.wire.channel import Reason
 from clusterkit.runtime import now
-from clusterkit.wire.channel import Reason
 from tests.conftest import eventually
 from tests.unit.transport.linked_transports import SOON, Stage, put
 

@@ -6,13 +6,13 @@ import msgpack
 import pytest
 
 from clusterkit import Config
+from clusterkit.core.transport.link import Link
+from clusterkit.core.transport.senders import Room
+from clusterkit.core.wire.channel import OVERHEAD, Reason
+from clusterkit.core.wire.outgoing import Cast, Fate, Lane, PinnedCast
+from clusterkit.core.wire.record import Kind, part
+from clusterkit.core.wire.session import Resume
 from clusterkit.runtime import now
-from clusterkit.transport.link import Link
-from clusterkit.transport.senders import Room
-from clusterkit.wire.channel import OVERHEAD, Reason
-from clusterkit.wire.outgoing import Cast, Fate, Lane, PinnedCast
-from clusterkit.wire.record import Kind, part
-from clusterkit.wire.session import Resume
 from tests.conftest import eventually
 from tests.unit.transport.linked_transports import LATENCY, MOST, POISON, SOON, Caller, Floor, Stage, goodbye, out, put
 

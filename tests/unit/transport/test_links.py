@@ -7,13 +7,13 @@ from itertools import cycle
 import pytest
 
 from clusterkit import Config
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
+from clusterkit.core.transport.base import Stream
+from clusterkit.core.wire.channel import Reason
+from clusterkit.core.wire.proof import Role
+from clusterkit.core.wire.record import Kind
 from clusterkit.errors import CrossedDials, ProtocolError, WrongNode
 from clusterkit.runtime import Tasks, now
-from clusterkit.transport.base import Stream
-from clusterkit.wire.channel import Reason
-from clusterkit.wire.proof import Role
-from clusterkit.wire.record import Kind
 from tests.conftest import eventually
 from tests.unit.transport.linked_transports import (
     LATENCY,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from clusterkit.core.redaction import Hidden
-from clusterkit.transport.postgres_tls import tls_of
+from clusterkit.base.redaction import Hidden
+from clusterkit.core.transport.postgres_tls import tls_of
 
 
 @pytest.mark.parametrize("option", ["sslrootcert", "sslcert"])

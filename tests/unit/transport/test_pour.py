@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 
-from clusterkit.transport.base import PouringStream, Stream
-from clusterkit.transport.tcp import TcpNetwork, TcpStream
+from clusterkit.core.transport.base import PouringStream, Stream
+from clusterkit.core.transport.tcp import TcpNetwork, TcpStream
 from tests.conftest import eventually
 
 DEADLINE = 20.0

@@ -1,6 +1,6 @@
 import pytest
 
-from clusterkit.transport.rate_limit import TokenBucket, TokenBuckets
+from clusterkit.core.transport.rate_limit import TokenBucket, TokenBuckets
 
 
 def test_burst_is_immediate_and_further_takes_must_wait() -> None:

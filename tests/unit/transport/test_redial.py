@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from clusterkit.core.backoff import Backoff
-from clusterkit.transport.redial import (
+from clusterkit.base.backoff import Backoff
+from clusterkit.core.transport.redial import (
     CallDown,
     Dial,
     DialFailed,

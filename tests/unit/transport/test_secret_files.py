@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from clusterkit.core.transport.secret_files import exposed_mode, read_private_cookie
 from clusterkit.errors import ConfigError
-from clusterkit.transport.secret_files import exposed_mode, read_private_cookie
 
 TEXT = b"0123456789abcdef"
 as_root = pytest.mark.skipif(

@@ -5,9 +5,9 @@ from collections.abc import Callable
 
 import pytest
 
+from clusterkit.core.transport.senders import Room, Senders
+from clusterkit.core.wire.outgoing import Lane, Outgoing
 from clusterkit.runtime import now
-from clusterkit.transport.senders import Room, Senders
-from clusterkit.wire.outgoing import Lane, Outgoing
 
 pytestmark = pytest.mark.simulation
 

@@ -16,10 +16,10 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
+from clusterkit.core.transport.base import Stream
+from clusterkit.core.transport.tcp import TcpNetwork
+from clusterkit.core.transport.tls import TLS, TlsStream
 from clusterkit.errors import ConfigError
-from clusterkit.transport.base import Stream
-from clusterkit.transport.tcp import TcpNetwork
-from clusterkit.transport.tls import TLS, TlsStream
 from tests.certificates import Authority, Files
 
 DEADLINE = 30.0

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit.transport.acceptor import Unproven
+from clusterkit.core.transport.acceptor import Unproven
 
 
 @dataclass(eq=False)

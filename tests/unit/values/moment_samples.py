@@ -8,8 +8,8 @@ from zoneinfo import ZoneInfo
 from pydantic import AwareDatetime, BaseModel
 
 from clusterkit import message
-from clusterkit.values.annotations import codec_of
-from clusterkit.values.signatures import LazyCodec
+from clusterkit.core.values.annotations import codec_of
+from clusterkit.core.values.signatures import LazyCodec
 
 BERLIN = ZoneInfo("Europe/Berlin")
 NEW_YEAR = datetime(2027, 1, 1, 0, 30, tzinfo=BERLIN)

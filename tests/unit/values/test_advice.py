@@ -12,9 +12,9 @@ import pytest
 from pydantic import BaseModel
 
 from clusterkit import GenServer, UnsupportedPayload, message
-from clusterkit.store.limits import pack
-from clusterkit.values.payload import PayloadError, decode, encode
-from clusterkit.values.signatures import function_signature, method_signature
+from clusterkit.core.values.payload import PayloadError, decode, encode
+from clusterkit.core.values.signatures import function_signature, method_signature
+from clusterkit.services.store.limits import pack
 
 if TYPE_CHECKING:
     from uuid import UUID

@@ -11,10 +11,10 @@ import pytest
 from pydantic import create_model
 
 from clusterkit import UnsupportedPayload, message
+from clusterkit.core.values.payload import decode, encode, encode_wide
+from clusterkit.core.values.typed import value_type_of
 from clusterkit.jobs.running.step_results import Expected, pack_value
-from clusterkit.store.limits import pack
-from clusterkit.values.payload import decode, encode, encode_wide
-from clusterkit.values.typed import value_type_of
+from clusterkit.services.store.limits import pack
 from tests.unit.values.test_typed_values import crossed, handler
 
 

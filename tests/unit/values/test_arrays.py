@@ -10,13 +10,13 @@ import numpy.typing as npt
 import pytest
 
 from clusterkit import UnsupportedPayload, message
-from clusterkit.admin.saved_state import readable
 from clusterkit.cli.ask.interrupts import run_work
-from clusterkit.registry.offers import check_meta
-from clusterkit.values.payload import MAX_DEPTH, PayloadError, decode, decode_plain, encode
-from clusterkit.values.records import serving
-from clusterkit.values.signatures import UNTYPED
-from clusterkit.values.stored import pack_tree, parse_tree
+from clusterkit.core.values.payload import MAX_DEPTH, PayloadError, decode, decode_plain, encode
+from clusterkit.core.values.records import serving
+from clusterkit.core.values.signatures import UNTYPED
+from clusterkit.core.values.stored import pack_tree, parse_tree
+from clusterkit.node.admin.saved_state import readable
+from clusterkit.services.registry.offers import check_meta
 from tests.unit.values.moment_samples import codec
 from tests.unit.values.test_moments import sent
 

@@ -3,7 +3,7 @@
 import pytest
 from msgpack import ExtType, packb
 
-from clusterkit.values.canonical import canonical
+from clusterkit.core.values.canonical import canonical
 
 
 def tagged(tag, content):

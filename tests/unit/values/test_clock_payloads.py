@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from clusterkit import ConfigError, DottedVersionVectorSet, HybridClock, VectorClock, message
-from clusterkit.values.payload import PayloadError, decode, encode
+from clusterkit.core.values.payload import PayloadError, decode, encode
 
 
 @message

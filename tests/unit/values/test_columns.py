@@ -16,10 +16,10 @@ import pytest
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
 from clusterkit import MessageTooLarge, UnsupportedPayload, VectorClock, message, register_type
-from clusterkit.values import payload
-from clusterkit.values.annotations import codec_of
-from clusterkit.values.columns.forms import MARK, as_rows, is_in_columns
-from clusterkit.values.payload import (
+from clusterkit.core.values import payload
+from clusterkit.core.values.annotations import codec_of
+from clusterkit.core.values.columns.forms import MARK, as_rows, is_in_columns
+from clusterkit.core.values.payload import (
     MAX_WIDTH,
     Packed,
     PayloadError,
@@ -29,11 +29,11 @@ from clusterkit.values.payload import (
     encode_stored,
     encode_wide,
 )
-from clusterkit.values.segments import Detached
-from clusterkit.values.signatures import UNTYPED, LazyCodec, function_signature
-from clusterkit.values.typed import ValueType
-from clusterkit.values.wide import Wide
-from clusterkit.wire.messages import pack_call, without_columns
+from clusterkit.core.values.segments import Detached
+from clusterkit.core.values.signatures import UNTYPED, LazyCodec, function_signature
+from clusterkit.core.values.typed import ValueType
+from clusterkit.core.values.wide import Wide
+from clusterkit.core.wire.messages import pack_call, without_columns
 from tests.integration.values.matrix.forms import shape
 
 COUNT = 200

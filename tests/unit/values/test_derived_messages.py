@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from clusterkit import Item, KeyPut, TopicMessage, UnsupportedPayload, message
-from clusterkit.values.payload import decode, encode
+from clusterkit.core.values.payload import decode, encode
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ from http import HTTPStatus
 
 import pytest
 
+from clusterkit.core.kernel.exceptions import pack_exception, unpack_exception
 from clusterkit.jobs.running.step_failures import Packer, unpack_failure
-from clusterkit.kernel.exceptions import pack_exception, unpack_exception
 from tests.unit.values import error_samples
 from tests.unit.values.error_samples import PARIS, VALUES, DeclinedError, Reason, Rights, declined
 

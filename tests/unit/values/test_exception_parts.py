@@ -3,9 +3,9 @@
 import pytest
 from pydantic import BaseModel, ValidationError
 
-from clusterkit.values.exceptions.classes import describe, make, stand_in
-from clusterkit.values.exceptions.tags import is_exact, remove_tags
-from clusterkit.values.loaded_classes import exception_at, home_of
+from clusterkit.core.values.exceptions.classes import describe, make, stand_in
+from clusterkit.core.values.exceptions.tags import is_exact, remove_tags
+from clusterkit.core.values.loaded_classes import exception_at, home_of
 
 ERRORS = (type("Hidden", (Exception,), {}),)
 

@@ -14,10 +14,10 @@ from uuid import UUID
 import pytest
 
 from clusterkit import NodeDown, RemoteError, message
-from clusterkit.core.foreign_errors import add_note
-from clusterkit.kernel.exceptions import RemoteTraceback, pack_exception, unpack_exception
-from clusterkit.values import message_types
-from clusterkit.values.payload import decode, encode
+from clusterkit.base.foreign_errors import add_note
+from clusterkit.core.kernel.exceptions import RemoteTraceback, pack_exception, unpack_exception
+from clusterkit.core.values import message_types
+from clusterkit.core.values.payload import decode, encode
 
 
 class KeywordOnlyError(Exception):

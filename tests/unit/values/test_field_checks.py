@@ -12,8 +12,8 @@ from typing import Annotated, Any, ClassVar, Dict, Final, List, Literal, NewType
 
 import pytest
 
-from clusterkit.values.annotations import compile_annotation
-from clusterkit.values.field_checks import Check, Mismatch
+from clusterkit.core.values.annotations import compile_annotation
+from clusterkit.core.values.field_checks import Check, Mismatch
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 Cents = NewType("Cents", int)

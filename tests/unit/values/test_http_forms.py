@@ -9,7 +9,7 @@ import pytest
 from pydantic import BaseModel, Field, PlainSerializer, create_model, field_serializer
 
 from clusterkit import ConfigError, register_type
-from clusterkit.values.typed import ValueType, check_served
+from clusterkit.core.values.typed import ValueType, check_served
 
 
 class Weight:

@@ -14,13 +14,13 @@ import typing_extensions
 from pydantic import BaseModel, BeforeValidator, Field, RootModel, field_validator, model_validator
 
 from clusterkit import VectorClock, job, message, register_type
+from clusterkit.core.values.annotations import codec_of
+from clusterkit.core.values.field_checks import Mismatch
+from clusterkit.core.values.payload import decode_plain
 from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.jobs.declaring.json_values import JsonDict, JsonList
 from clusterkit.jobs.running.step_results import Expected, json_problem, pack_value
 from clusterkit.jobs.storage.inbox import JobInbox, SentValue
-from clusterkit.values.annotations import codec_of
-from clusterkit.values.field_checks import Mismatch
-from clusterkit.values.payload import decode_plain
 
 ID = UUID(int=7)
 

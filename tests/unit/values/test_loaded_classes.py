@@ -6,7 +6,7 @@ from types import ModuleType
 
 import pytest
 
-from clusterkit.values.loaded_classes import find_class, home_of, is_unimported
+from clusterkit.core.values.loaded_classes import find_class, home_of, is_unimported
 
 
 def define(monkeypatch: pytest.MonkeyPatch, module: str, name: str) -> type:

@@ -14,11 +14,11 @@ from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, RootMode
 from typing_extensions import TypedDict
 
 from clusterkit import ValueUnreadable, message, register_type
-from clusterkit.store.limits import pack, unpack
-from clusterkit.values.annotations import codec_of
-from clusterkit.values.payload import decode, encode
-from clusterkit.values.signatures import LazyCodec
-from clusterkit.values.typed import value_type_of
+from clusterkit.core.values.annotations import codec_of
+from clusterkit.core.values.payload import decode, encode
+from clusterkit.core.values.signatures import LazyCodec
+from clusterkit.core.values.typed import value_type_of
+from clusterkit.services.store.limits import pack, unpack
 
 NUMBERS = count()
 

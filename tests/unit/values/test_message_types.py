@@ -11,10 +11,10 @@ from typing import Any, ClassVar, Generic, Self, TypeVar, assert_type
 
 import pytest
 
-from clusterkit.values import message_types
-from clusterkit.values.field_checks import Mismatch
-from clusterkit.values.message_types import MessageType, find_type, message, type_of
-from clusterkit.values.records import MESSAGE_MARK
+from clusterkit.core.values import message_types
+from clusterkit.core.values.field_checks import Mismatch
+from clusterkit.core.values.message_types import MessageType, find_type, message, type_of
+from clusterkit.core.values.records import MESSAGE_MARK
 
 T = TypeVar("T")
 
@@ -82,7 +82,8 @@ def test_a_class_may_be_given_a_name() -> None:
 def defined_in(module: ModuleType, code: str, patch: pytest.MonkeyPatch) -> Any:
     patch.setitem(sys.modules, module.__name__, module)
     exec(
-        f"from clusterkit.values.message_types import message\nfrom dataclasses import dataclass\n{code}", vars(module)
+        f"from clusterkit.core.values.message_types import message\nfrom dataclasses import dataclass\n{code}",
+        vars(module),
     )
     return vars(module)
 
@@ -117,7 +118,7 @@ def test_real_scripts_and_their_imports_agree(tmp_path: Path) -> None:
     package = tmp_path / "shop"
     package.mkdir()
     code = (
-        "from dataclasses import dataclass\nfrom clusterkit.values.message_types import message, type_of\n"
+        "from dataclasses import dataclass\nfrom clusterkit.core.values.message_types import message, type_of\n"
         f"{PRICE}\nprint(type_of(Price(1)).name)\n"
     )
     (package / "till.py").write_text(code)
@@ -495,7 +496,7 @@ def test_a_field_that_is_not_set_cannot_be_read() -> None:
 def test_a_class_may_hold_itself_and_classes_that_come_later(monkeypatch: pytest.MonkeyPatch) -> None:
     code = (
         "from __future__ import annotations\n"
-        "from clusterkit.values.message_types import message\nfrom dataclasses import dataclass\n"
+        "from clusterkit.core.values.message_types import message\nfrom dataclasses import dataclass\n"
         "@message\n@dataclass\nclass Tree:\n    leaf: Leaf | None\n    branches: tuple[Tree, ...] = ()\n"
         "@message\n@dataclass\nclass Leaf:\n    x: int\n"
     )
@@ -558,6 +559,6 @@ def test_decorator_rejects_a_quoted_annotation_with_a_syntax_error() -> None:
 
 
 def test_importing_message_types_does_not_load_asyncio() -> None:
-    code = "import sys, clusterkit.values.message_types; sys.exit('asyncio' in sys.modules)"
+    code = "import sys, clusterkit.core.values.message_types; sys.exit('asyncio' in sys.modules)"
     root = str(Path(__file__).parents[3])
     subprocess.run([sys.executable, "-c", code], cwd=root, timeout=30, check=True)

@@ -8,9 +8,9 @@ import pytest
 from pydantic import create_model, model_validator
 
 from clusterkit import UnsupportedPayload, message
-from clusterkit.values.annotations import codec_of
-from clusterkit.values.payload import PayloadError, decode, encode
-from clusterkit.values.signatures import LazyCodec
+from clusterkit.core.values.annotations import codec_of
+from clusterkit.core.values.payload import PayloadError, decode, encode
+from clusterkit.core.values.signatures import LazyCodec
 
 
 def item(**more: Any) -> Any:

@@ -5,8 +5,8 @@ from datetime import datetime
 import pytest
 from pydantic import AwareDatetime, BaseModel, Field
 
-from clusterkit.values.annotations import codec_of
-from clusterkit.values.field_checks import Mismatch
+from clusterkit.core.values.annotations import codec_of
+from clusterkit.core.values.field_checks import Mismatch
 
 
 class Order(BaseModel):

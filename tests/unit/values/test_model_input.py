@@ -22,9 +22,9 @@ from pydantic.alias_generators import to_camel
 from pydantic_core import MISSING
 from typing_extensions import TypeAliasType, TypedDict
 
-from clusterkit.values.annotations import codec_of
-from clusterkit.values.field_checks import Mismatch
-from clusterkit.values.model_input import ModelInput
+from clusterkit.core.values.annotations import codec_of
+from clusterkit.core.values.field_checks import Mismatch
+from clusterkit.core.values.model_input import ModelInput
 from tests.unit.keyed.releases import Release
 
 

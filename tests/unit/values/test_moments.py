@@ -12,14 +12,14 @@ import numpy as np
 import pytest
 
 from clusterkit import UnsupportedPayload
-from clusterkit.keyed.fields.saved_values import FieldPacker, parse
-from clusterkit.values.annotations import codec_of
-from clusterkit.values.canonical import canonical
-from clusterkit.values.codecs.base import Tagged
-from clusterkit.values.codecs.singles import with_marks
-from clusterkit.values.payload import PayloadError, decode, decode_plain, encode
-from clusterkit.values.signatures import UNTYPED
-from clusterkit.values.stored import pack_tree, parse_tree
+from clusterkit.core.values.annotations import codec_of
+from clusterkit.core.values.canonical import canonical
+from clusterkit.core.values.codecs.base import Tagged
+from clusterkit.core.values.codecs.singles import with_marks
+from clusterkit.core.values.payload import PayloadError, decode, decode_plain, encode
+from clusterkit.core.values.signatures import UNTYPED
+from clusterkit.core.values.stored import pack_tree, parse_tree
+from clusterkit.services.keyed.fields.saved_values import FieldPacker, parse
 from clusterkit.web.sse import to_json
 from tests.unit.values.moment_samples import (
     AWARE,

@@ -10,9 +10,9 @@ import pytest
 from pydantic import AfterValidator, AliasChoices, BaseModel, Field, PrivateAttr, create_model, model_validator
 
 from clusterkit import ValueUnreadable, message, register_type
-from clusterkit.store.limits import pack, unpack
-from clusterkit.values.payload import decode_plain
-from clusterkit.values.typed import value_type_of
+from clusterkit.core.values.payload import decode_plain
+from clusterkit.core.values.typed import value_type_of
+from clusterkit.services.store.limits import pack, unpack
 from tests.unit.values.test_value_type import updated
 
 TICKS = count()

@@ -16,8 +16,8 @@ import pytest
 from freezegun.api import datetime_to_fakedatetime
 
 from clusterkit import message
+from clusterkit.core.values.payload import MAX_DEPTH, MAX_WIDTH, Packed, PayloadError, decode, encode
 from clusterkit.errors import MessageTooLarge, UnsupportedPayload
-from clusterkit.values.payload import MAX_DEPTH, MAX_WIDTH, Packed, PayloadError, decode, encode
 
 Point = namedtuple("Point", "x y")  # noqa: PYI024 - the plain one, as users have it
 
@@ -68,7 +68,7 @@ def test_supported_value_survives_a_round_trip(value: Any, arrives: Any) -> None
 
 TIMES_IN_PURE_PYTHON = """
 from datetime import UTC, datetime
-from clusterkit.values.payload import decode, encode
+from clusterkit.core.values.payload import decode, encode
 
 for time in datetime(1969, 12, 31, 23, 59, 59, 5), datetime(3000, 1, 1, 0, 0, 0, 999_999), datetime.min, datetime.max:
     assert decode(encode([time.replace(tzinfo=UTC)])) == [time.replace(tzinfo=UTC)], time

@@ -9,10 +9,17 @@ from typing import Any
 import msgpack
 import pytest
 
+from clusterkit.core.kernel.exceptions import pack_exception, unpack_exception
+from clusterkit.core.values.message_types import message
+from clusterkit.core.values.payload import (
+    MAX_DEPTH,
+    PayloadError,
+    decode,
+    decode_plain,
+    decode_without_messages,
+    encode,
+)
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.kernel.exceptions import pack_exception, unpack_exception
-from clusterkit.values.message_types import message
-from clusterkit.values.payload import MAX_DEPTH, PayloadError, decode, decode_plain, decode_without_messages, encode
 
 
 class Size(StrEnum):

@@ -7,10 +7,10 @@ from typing import Any, Literal
 
 import pytest
 
-from clusterkit.values import message_types
-from clusterkit.values.annotations import compile_annotation
-from clusterkit.values.message_types import message
-from clusterkit.values.payload import MAX_DEPTH, MAX_WIDTH, MESSAGE_EXT, TYPED_EXT, decode, encode
+from clusterkit.core.values import message_types
+from clusterkit.core.values.annotations import compile_annotation
+from clusterkit.core.values.message_types import message
+from clusterkit.core.values.payload import MAX_DEPTH, MAX_WIDTH, MESSAGE_EXT, TYPED_EXT, decode, encode
 from tests.unit.wire_page import PAGE, rows
 
 

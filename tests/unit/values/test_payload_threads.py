@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from clusterkit.core.values import message_types
+from clusterkit.core.values.message_types import message
+from clusterkit.core.values.payload import decode, encode
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.values import message_types
-from clusterkit.values.message_types import message
-from clusterkit.values.payload import decode, encode
 
 
 @pytest.fixture(autouse=True)

@@ -7,14 +7,14 @@ from typing import Any, Generic, TypeVar
 import pytest
 
 from clusterkit import message
+from clusterkit.core.values.annotations import codec_of, compile_annotation
+from clusterkit.core.values.codecs.base import Tagged
+from clusterkit.core.values.field_checks import Mismatch
+from clusterkit.core.values.hints import written_annotations
+from clusterkit.core.values.payload import decode, encode
+from clusterkit.core.values.payload_checks import blame
+from clusterkit.core.values.references import RECEIVER, Reference
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.values.annotations import codec_of, compile_annotation
-from clusterkit.values.codecs.base import Tagged
-from clusterkit.values.field_checks import Mismatch
-from clusterkit.values.hints import written_annotations
-from clusterkit.values.payload import decode, encode
-from clusterkit.values.payload_checks import blame
-from clusterkit.values.references import RECEIVER, Reference
 
 T = TypeVar("T")
 

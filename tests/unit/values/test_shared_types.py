@@ -6,8 +6,8 @@ from typing import Annotated, Generic, TypeVar
 import pytest
 from typing_extensions import TypeAliasType, TypedDict
 
-from clusterkit.values.annotations import codec_of, compile_annotation
-from clusterkit.values.field_checks import Mismatch
+from clusterkit.core.values.annotations import codec_of, compile_annotation
+from clusterkit.core.values.field_checks import Mismatch
 
 T = TypeVar("T")
 

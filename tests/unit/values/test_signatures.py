@@ -9,9 +9,9 @@ from typing import Any, Generic, Literal, TypedDict, TypeVar, Unpack
 import numpy as np
 import pytest
 
+from clusterkit.core.values.payload import decode, encode
+from clusterkit.core.values.signatures import LazyCodec, Signature, function_signature, method_signature, signature_of
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.values.payload import decode, encode
-from clusterkit.values.signatures import LazyCodec, Signature, function_signature, method_signature, signature_of
 
 DAY, PI = date(2026, 1, 2), Decimal("3.1")
 K = TypeVar("K")

@@ -11,10 +11,10 @@ import numpy as np
 import pytest
 from pydantic import BaseModel
 
+from clusterkit.core.values import message_types
+from clusterkit.core.values.message_types import message
+from clusterkit.core.values.payload import MESSAGE_EXT, TYPED_EXT, PayloadError, decode, encode
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.values import message_types
-from clusterkit.values.message_types import message
-from clusterkit.values.payload import MESSAGE_EXT, TYPED_EXT, PayloadError, decode, encode
 
 DAY, PI = date(2026, 1, 2), Decimal("3.1")
 

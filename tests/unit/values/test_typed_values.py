@@ -34,12 +34,12 @@ import numpy.typing as npt
 import pytest
 from pydantic import BaseModel, ConfigDict, Field, HttpUrl, RootModel, SecretStr
 
+from clusterkit.core.values.codecs.base import Tagged
+from clusterkit.core.values.codecs.objects import register_type
+from clusterkit.core.values.message_types import message
+from clusterkit.core.values.payload import MAX_DEPTH, TYPED_EXT, PayloadError, decode, encode
+from clusterkit.core.values.signatures import UNTYPED, Signature, signature_of
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.values.codecs.base import Tagged
-from clusterkit.values.codecs.objects import register_type
-from clusterkit.values.message_types import message
-from clusterkit.values.payload import MAX_DEPTH, TYPED_EXT, PayloadError, decode, encode
-from clusterkit.values.signatures import UNTYPED, Signature, signature_of
 
 T = TypeVar("T")
 K = TypeVar("K", bound=date)

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, ClassVar, NamedTuple, TypedDict
 import pytest
 
 from clusterkit import ConfigError, message, register_type
-from clusterkit.store.limits import pack, unpack
-from clusterkit.values.typed import value_type_of
+from clusterkit.core.values.typed import value_type_of
+from clusterkit.services.store.limits import pack, unpack
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 LOADING = """
 from dataclasses import dataclass
 from typing import NamedTuple
-from clusterkit.values.typed import value_type_of
+from clusterkit.core.values.typed import value_type_of
 
 @dataclass
 class Basket:

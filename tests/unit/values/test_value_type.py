@@ -10,13 +10,13 @@ import pytest
 from pydantic import BaseModel, Field, RootModel, SecretBytes, SecretStr, create_model, model_validator
 
 from clusterkit import ConfigError, MessageTooLarge, UnsupportedPayload, ValueUnreadable
-from clusterkit.store.limits import PartlyRead, pack, unpack
-from clusterkit.store.names import check_store_type
-from clusterkit.store.table import Item
-from clusterkit.values.message_types import UnknownMessage
-from clusterkit.values.payload import MAX_WIDTH, TYPED_EXT
-from clusterkit.values.stored import with_moves
-from clusterkit.values.typed import value_type_of
+from clusterkit.core.values.message_types import UnknownMessage
+from clusterkit.core.values.payload import MAX_WIDTH, TYPED_EXT
+from clusterkit.core.values.stored import with_moves
+from clusterkit.core.values.typed import value_type_of
+from clusterkit.services.store.limits import PartlyRead, pack, unpack
+from clusterkit.services.store.names import check_store_type
+from clusterkit.services.store.table import Item
 from tests.support.bids import BID, LINE, Bid, Line, State
 
 T = TypeVar("T")

@@ -3,13 +3,13 @@
 import msgpack
 import pytest
 
+from clusterkit.core.values import payload_checks, wide
+from clusterkit.core.values.codecs.base import Tagged
+from clusterkit.core.values.payload import PayloadError, decode, encode, encode_wide
+from clusterkit.core.values.signatures import UNTYPED
+from clusterkit.core.values.wide import MAX_WIDTH, Wide
+from clusterkit.core.wire.pieces import Assembly, LargeMessage
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.values import payload_checks, wide
-from clusterkit.values.codecs.base import Tagged
-from clusterkit.values.payload import PayloadError, decode, encode, encode_wide
-from clusterkit.values.signatures import UNTYPED
-from clusterkit.values.wide import MAX_WIDTH, Wide
-from clusterkit.wire.pieces import Assembly, LargeMessage
 
 ROW = [0] * (MAX_WIDTH + 1)
 

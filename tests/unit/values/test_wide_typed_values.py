@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 
 from clusterkit import UnsupportedPayload, message, register_type
-from clusterkit.store.limits import pack, unpack
-from clusterkit.values.payload import MAX_WIDTH, decode, encode_wide
-from clusterkit.values.typed import value_type_of
+from clusterkit.core.values.payload import MAX_WIDTH, decode, encode_wide
+from clusterkit.core.values.typed import value_type_of
+from clusterkit.services.store.limits import pack, unpack
 
 
 class Part:

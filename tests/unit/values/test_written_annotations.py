@@ -1,6 +1,6 @@
 """Annotations are read without evaluating names that are not there yet."""
 
-from clusterkit.values.hints import written_annotations
+from clusterkit.core.values.hints import written_annotations
 
 
 class Base:

@@ -1,7 +1,7 @@
 """A session with numbered messages of each kind that the rules for a crowded link distinguish."""
 
-from clusterkit.wire.outgoing import Lane, OutboxLimits, Outgoing
-from clusterkit.wire.session import Session
+from clusterkit.core.wire.outgoing import Lane, OutboxLimits, Outgoing
+from clusterkit.core.wire.session import Session
 
 KINDS = ("reply", "call", "cast", "piece", "vote", "vote reply", "write", "large write")
 LANES = {"reply": Lane.REPLY, "vote reply": Lane.REPLY, "piece": Lane.STREAM}

@@ -4,9 +4,9 @@ from dataclasses import dataclass, field
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from clusterkit.wire.admission import Here, judge
-from clusterkit.wire.encryption import EncryptedWriter, X25519Share
-from clusterkit.wire.handshake import (
+from clusterkit.core.wire.admission import Here, judge
+from clusterkit.core.wire.encryption import EncryptedWriter, X25519Share
+from clusterkit.core.wire.handshake import (
     Admit,
     Admitted,
     BytesReceived,
@@ -17,9 +17,9 @@ from clusterkit.wire.handshake import (
     Responder,
     WriteBytes,
 )
-from clusterkit.wire.proof import Encryption, Party, expand, prepare_cookies, sha256
-from clusterkit.wire.record import Kind, part
-from clusterkit.wire.session import Resume
+from clusterkit.core.wire.proof import Encryption, Party, expand, prepare_cookies, sha256
+from clusterkit.core.wire.record import Kind, part
+from clusterkit.core.wire.session import Resume
 
 COOKIE, PRIVATE_I, PRIVATE_R = bytes(range(32)), b"\x33" * 32, b"\x44" * 32
 [KEY] = prepare_cookies(COOKIE)

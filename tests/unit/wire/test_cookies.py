@@ -2,8 +2,8 @@
 
 import pytest
 
-from clusterkit.wire.cookies import forms, keys_to_dial_with, plain
-from clusterkit.wire.proof import prepare_cookies
+from clusterkit.core.wire.cookies import forms, keys_to_dial_with, plain
+from clusterkit.core.wire.proof import prepare_cookies
 
 TEXT = "0123456789abcdef-ö"
 

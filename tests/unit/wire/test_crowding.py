@@ -4,9 +4,9 @@ from collections import Counter
 
 import pytest
 
-from clusterkit.wire.crowding import BacklogDetector, OutboxPacer, must_follow
-from clusterkit.wire.messages import Op, pack
-from clusterkit.wire.outgoing import Cast, Lane, Notice, Outgoing, Signal
+from clusterkit.core.wire.crowding import BacklogDetector, OutboxPacer, must_follow
+from clusterkit.core.wire.messages import Op, pack
+from clusterkit.core.wire.outgoing import Cast, Lane, Notice, Outgoing, Signal
 from tests.unit.wire.crowded_outbox import CrowdedOutbox, Message
 
 

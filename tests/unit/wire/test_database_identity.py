@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from clusterkit import WrongDatabase, WrongRing
-from clusterkit.wire.admission import Here, judge, refusal
-from clusterkit.wire.proof import HandshakeStatus, Party, Role, parse_proof, proof
+from clusterkit.core.wire.admission import Here, judge, refusal
+from clusterkit.core.wire.proof import HandshakeStatus, Party, Role, parse_proof, proof
 
 POSTGRES, SQLITE = "postgresql-0123456789ab", "sqlite-0123456789ab-cdef"
 

@@ -8,12 +8,12 @@ from typing import Any
 import msgpack
 import pytest
 
+from clusterkit.core.values.codecs.base import Tagged
+from clusterkit.core.values.payload import PayloadError, decode, encode
+from clusterkit.core.values.segments import Segments
+from clusterkit.core.values.signatures import UNTYPED
+from clusterkit.core.wire.pieces import MAX_SEGMENTS, Assembly, Detached, LargeMessage, check_envelope
 from clusterkit.errors import ProtocolError, UnsupportedPayload
-from clusterkit.values.codecs.base import Tagged
-from clusterkit.values.payload import PayloadError, decode, encode
-from clusterkit.values.segments import Segments
-from clusterkit.values.signatures import UNTYPED
-from clusterkit.wire.pieces import MAX_SEGMENTS, Assembly, Detached, LargeMessage, check_envelope
 
 MOST = 1 << 16
 LONG = bytes(range(256)) * 257

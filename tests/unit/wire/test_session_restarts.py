@@ -4,10 +4,10 @@ import msgpack
 import pytest
 
 from clusterkit import WrongDatabase
-from clusterkit.wire.admission import refusal
-from clusterkit.wire.messages import Op
-from clusterkit.wire.outgoing import Cast
-from clusterkit.wire.proof import HandshakeStatus, Party, Role
+from clusterkit.core.wire.admission import refusal
+from clusterkit.core.wire.messages import Op
+from clusterkit.core.wire.outgoing import Cast
+from clusterkit.core.wire.proof import HandshakeStatus, Party, Role
 
 
 @pytest.mark.parametrize(("to", "expected"), [("log", True), (7, False), ("clusterkit.locks", False)])

@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from clusterkit.wire.admission import Here, judge
-from clusterkit.wire.channel import Channel, Deliver, Goodbye, Health, Ponged, Reason, Resumed
-from clusterkit.wire.handshake import (
+from clusterkit.core.wire.admission import Here, judge
+from clusterkit.core.wire.channel import Channel, Deliver, Goodbye, Health, Ponged, Reason, Resumed
+from clusterkit.core.wire.handshake import (
     Admit,
     Admitted,
     BytesReceived,
@@ -19,10 +19,10 @@ from clusterkit.wire.handshake import (
     Responder,
     WriteBytes,
 )
-from clusterkit.wire.outgoing import Lane, OutboxLimits, Outgoing
-from clusterkit.wire.proof import HandshakeStatus, Party, RecordKeys, Role, expand, opening, prepare_cookies, proof
-from clusterkit.wire.record import Kind, RecordWriter, part
-from clusterkit.wire.session import Resume, Session, _counted
+from clusterkit.core.wire.outgoing import Lane, OutboxLimits, Outgoing
+from clusterkit.core.wire.proof import HandshakeStatus, Party, RecordKeys, Role, expand, opening, prepare_cookies, proof
+from clusterkit.core.wire.record import Kind, RecordWriter, part
+from clusterkit.core.wire.session import Resume, Session, _counted
 
 VECTORS = """
 PRK          5f0407b34441b48acef7821652686dd5659a0fc17f4d23382ce2724370d0ea76

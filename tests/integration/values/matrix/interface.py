@@ -10,8 +10,8 @@ from typing import Unpack, get_args, get_origin, get_overloads
 
 from clusterkit import CacheGroup, LocalStore, Subscription, Topic, TypedStore
 from clusterkit.jobs import JobHandle, Jobs, RunningJob
-from clusterkit.store.stores import Stores
-from clusterkit.topics.topics import Topics
+from clusterkit.services.store.stores import Stores
+from clusterkit.services.topics.topics import Topics
 
 CLASSES = Stores, TypedStore, LocalStore, Topic, Subscription, CacheGroup, Jobs, JobHandle, RunningJob
 CONSTRUCTORS = (Stores, "__call__"), (Topics, "__call__"), (CacheGroup, "__init__")

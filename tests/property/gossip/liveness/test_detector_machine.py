@@ -16,8 +16,8 @@ from hypothesis.stateful import (
 )
 
 from clusterkit.config import Timers
-from clusterkit.gossip.liveness.detector import FailureDetector
-from clusterkit.gossip.liveness.events import (
+from clusterkit.core.gossip.liveness.detector import FailureDetector
+from clusterkit.core.gossip.liveness.events import (
     Accuse,
     Accused,
     ClaimChanged,
@@ -42,8 +42,8 @@ from clusterkit.gossip.liveness.events import (
     UrgeProbe,
     Watch,
 )
-from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
-from clusterkit.gossip.replication.entry import Claim, Rank
+from clusterkit.core.gossip.liveness.safeguards import LivenessSafeguards
+from clusterkit.core.gossip.replication.entry import Claim, Rank
 
 TIMERS = Timers()
 names = st.sampled_from("bcde")

@@ -2,9 +2,9 @@
 
 from hypothesis import strategies as st
 
-from clusterkit.core.identity import NodeId
-from clusterkit.gossip.protocol.chunks import GotPiece, Piece
-from clusterkit.gossip.protocol.messages import (
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.protocol.chunks import GotPiece, Piece
+from clusterkit.core.gossip.protocol.messages import (
     Absent,
     Accusation,
     Ask,
@@ -25,8 +25,8 @@ from clusterkit.gossip.protocol.messages import (
     Update,
     Urge,
 )
-from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
-from clusterkit.gossip.replication.frames import Clock, Delta, DeltaItem, EntryChange, Full
+from clusterkit.core.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
+from clusterkit.core.gossip.replication.frames import Clock, Delta, DeltaItem, EntryChange, Full
 
 U64 = (1 << 64) - 1
 MOST_TIME = (1 << 64) - (1 << 32)  # of a stamp that is taken from others

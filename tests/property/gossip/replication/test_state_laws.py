@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.gossip.replication.entry import Claim, Rank, Writer
-from clusterkit.gossip.replication.frames import Delta, EntryChange, Full
-from clusterkit.gossip.replication.packing import (
+from clusterkit.core.gossip.replication.entry import Claim, Rank, Writer
+from clusterkit.core.gossip.replication.frames import Delta, EntryChange, Full
+from clusterkit.core.gossip.replication.packing import (
     pack_change,
     pack_claim,
     pack_clock,
@@ -25,7 +25,7 @@ from clusterkit.gossip.replication.packing import (
     unpack_delta,
     unpack_full,
 )
-from clusterkit.gossip.replication.state import RingState
+from clusterkit.core.gossip.replication.state import RingState
 
 NOW = 1_700_000_000.0
 NAMES = ["a", "b", "c", "d"]

@@ -11,8 +11,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
-from tests.simulation.membership.ring_convergence import check_rest, come_to_rest
-from tests.simulation.membership.ring_model import World
+from tests.simulation.gossip.ring_convergence import check_rest, come_to_rest
+from tests.simulation.gossip.ring_model import World
 
 
 class RingMachine(RuleBasedStateMachine):

@@ -16,7 +16,7 @@ from clusterkit.cli.ask.cookie import (
     write_cookie_file,
 )
 from clusterkit.cli.ask.failure import ExitCode, Failure
-from clusterkit.disk.local_group import LocalGroup
+from clusterkit.core.disk.local_group import LocalGroup
 
 GOOD = "0123456789abcdef"
 

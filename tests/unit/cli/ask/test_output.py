@@ -8,8 +8,8 @@ from typing import Any
 import click
 import pytest
 
+from clusterkit.base.text import one_line
 from clusterkit.cli.ask.output import plain, print_answer, print_failure, to_json
-from clusterkit.core.text import one_line
 
 
 def test_output_is_json_in_a_pipe_unless_a_table_is_requested(capsys: pytest.CaptureFixture[str]) -> None:

@@ -5,9 +5,9 @@ from typing import Any
 import click
 import pytest
 
-from clusterkit.admin.requests import fold
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.commands.check import compare, judge, show_check, show_diff, show_owner
+from clusterkit.node.admin.requests import fold
 
 
 def seen(port: int, state: str = "alive", **more: Any) -> dict[str, Any]:

@@ -6,7 +6,7 @@ from pathlib import Path
 import trustme
 
 from clusterkit.cli.run.certificate import check_certificate
-from clusterkit.transport.tls import TLS
+from clusterkit.core.transport.tls import TLS
 from tests.certificates import Authority, Files
 
 NOW = 1_900_000_000.0

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from clusterkit.base.identity import NodeId
 from clusterkit.cli.run.node import _change_of, _print_joined, load_app
-from clusterkit.core.identity import NodeId
-from clusterkit.gossip.members import Member, State
+from clusterkit.core.gossip.members import Member, State
 
 ONE = Member(NodeId("a", "127.0.0.1", 7022, 1))
 TWO = Member(NodeId("a", "127.0.0.1", 7022, 2))

@@ -2,8 +2,8 @@
 
 import pytest
 
-from clusterkit.gossip.groups import addresses as module
-from clusterkit.gossip.groups.addresses import Addresses
+from clusterkit.core.gossip.groups import addresses as module
+from clusterkit.core.gossip.groups.addresses import Addresses
 
 DISCOVERED = "192.0.2.9"
 

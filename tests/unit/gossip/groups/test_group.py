@@ -2,9 +2,9 @@
 
 import pytest
 
-from clusterkit.core.identity import NodeId
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.groups.group import FIRST_PORT, Group, node_name, with_port
 from clusterkit.errors import AddressError, ConfigError, ListenError
-from clusterkit.gossip.groups.group import FIRST_PORT, Group, node_name, with_port
 
 
 @pytest.mark.parametrize(

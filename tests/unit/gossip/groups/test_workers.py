@@ -6,10 +6,10 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from clusterkit import ListenError, Node
-from clusterkit.core.identity import NodeId
-from clusterkit.gossip.groups.group import Group
-from clusterkit.gossip.groups.workers import Workers
-from clusterkit.gossip.members import PARENT_KEY
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.groups.group import Group
+from clusterkit.core.gossip.groups.workers import Workers
+from clusterkit.core.gossip.members import PARENT_KEY
 
 ME, PARENT = "chat-2@10.0.0.1:7024", "chat-1@10.0.0.1:7023"
 

@@ -6,9 +6,9 @@ from random import Random
 import pytest
 
 from clusterkit.config import Timers
-from clusterkit.gossip.liveness import probes as probes_module
-from clusterkit.gossip.liveness.detector import FailureDetector
-from clusterkit.gossip.liveness.events import (
+from clusterkit.core.gossip.liveness import probes as probes_module
+from clusterkit.core.gossip.liveness.detector import FailureDetector
+from clusterkit.core.gossip.liveness.events import (
     Accuse,
     Accused,
     ClaimChanged,
@@ -34,8 +34,8 @@ from clusterkit.gossip.liveness.events import (
     UrgeProbe,
     Watch,
 )
-from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
-from clusterkit.gossip.replication.entry import Claim, Rank
+from clusterkit.core.gossip.liveness.safeguards import LivenessSafeguards
+from clusterkit.core.gossip.replication.entry import Claim, Rank
 
 ALIVE, SUSPECT, DOWN, LEFT = Rank
 

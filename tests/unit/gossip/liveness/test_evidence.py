@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from clusterkit.gossip.liveness.evidence import Refusals, Suspicion, Witnesses
-from clusterkit.gossip.replication.entry import Claim, Rank
+from clusterkit.core.gossip.liveness.evidence import Refusals, Suspicion, Witnesses
+from clusterkit.core.gossip.replication.entry import Claim, Rank
 
 
 def suspicion(enough: int = 3) -> Suspicion:

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from clusterkit.config import Timers
-from clusterkit.gossip.liveness.health import Lag, LocalHealth, LoopLag
-from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
+from clusterkit.core.gossip.liveness.health import Lag, LocalHealth, LoopLag
+from clusterkit.core.gossip.liveness.safeguards import LivenessSafeguards
 
 
 def test_health_score_ranges_from_0_to_8_and_scale_is_score_plus_one() -> None:

@@ -2,8 +2,8 @@
 
 from random import Random
 
-from clusterkit.gossip.liveness import probes as module
-from clusterkit.gossip.liveness.probes import Probes, Rotation
+from clusterkit.core.gossip.liveness import probes as module
+from clusterkit.core.gossip.liveness.probes import Probes, Rotation
 
 
 def test_only_an_answer_from_the_target_ends_a_probe() -> None:

@@ -6,10 +6,10 @@ from random import Random
 import pytest
 
 from clusterkit.config import Timers
-from clusterkit.gossip.liveness.events import RequestProbe, SendProbe
-from clusterkit.gossip.liveness.probes import Rotation
-from clusterkit.gossip.liveness.sweep import Sweep
-from clusterkit.gossip.replication.entry import Claim, Rank
+from clusterkit.core.gossip.liveness.events import RequestProbe, SendProbe
+from clusterkit.core.gossip.liveness.probes import Rotation
+from clusterkit.core.gossip.liveness.sweep import Sweep
+from clusterkit.core.gossip.replication.entry import Claim, Rank
 
 START = 100.0
 

@@ -2,10 +2,10 @@
 
 from dataclasses import replace
 
-from clusterkit.gossip.protocol.broadcast import Broadcast
-from clusterkit.gossip.protocol.messages import Accusation, Refusal
-from clusterkit.gossip.replication.entry import Claim, Dot, Rank, Writer
-from clusterkit.gossip.replication.frames import EntryChange
+from clusterkit.core.gossip.protocol.broadcast import Broadcast
+from clusterkit.core.gossip.protocol.messages import Accusation, Refusal
+from clusterkit.core.gossip.replication.entry import Claim, Dot, Rank, Writer
+from clusterkit.core.gossip.replication.frames import EntryChange
 
 CHANGE = EntryChange(Dot(Writer("a", 1), 1), "a", {}, {Writer("a", 1): 1}, 0, 0, None)
 CLAIM = Claim(7, 0, Rank.SUSPECT, True)

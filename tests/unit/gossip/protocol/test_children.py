@@ -2,12 +2,12 @@
 
 import pytest
 
-from clusterkit.gossip.members import FAMILY_KEY, PARENT_KEY, Member, State
-from clusterkit.gossip.protocol.detection import STALL_KEY
-from clusterkit.gossip.protocol.events import GoodbyeReceived, Leave, Remove, SetMetadata
-from clusterkit.gossip.protocol.messages import Accusation, Ask, Asked, News, Probe, Urge
-from clusterkit.gossip.replication.entry import Rank
-from clusterkit.values.payload import encode
+from clusterkit.core.gossip.members import FAMILY_KEY, PARENT_KEY, Member, State
+from clusterkit.core.gossip.protocol.detection import STALL_KEY
+from clusterkit.core.gossip.protocol.events import GoodbyeReceived, Leave, Remove, SetMetadata
+from clusterkit.core.gossip.protocol.messages import Accusation, Ask, Asked, News, Probe, Urge
+from clusterkit.core.gossip.replication.entry import Rank
+from clusterkit.core.values.payload import encode
 from tests.unit.gossip.memberships import Mesh, node_of, sent
 
 STALL = 100

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clusterkit.gossip.protocol.chunks import GotPiece, LargeMessages, Piece
+from clusterkit.core.gossip.protocol.chunks import GotPiece, LargeMessages, Piece
 
 SIZE = 32 << 10
 

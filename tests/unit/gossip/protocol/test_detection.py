@@ -3,14 +3,14 @@
 from random import Random
 
 from clusterkit.config import Timers
-from clusterkit.gossip.liveness import events as liveness
-from clusterkit.gossip.protocol.broadcast import Broadcast
-from clusterkit.gossip.protocol.detection import STALL_KEY, Detection
-from clusterkit.gossip.protocol.messages import Ask, Asked, News, Probe, RingMessage, Urge
-from clusterkit.gossip.protocol.sync import AntiEntropy
-from clusterkit.gossip.replication.entry import Claim, Rank, Writer
-from clusterkit.gossip.replication.state import RingState
-from clusterkit.values.payload import encode
+from clusterkit.core.gossip.liveness import events as liveness
+from clusterkit.core.gossip.protocol.broadcast import Broadcast
+from clusterkit.core.gossip.protocol.detection import STALL_KEY, Detection
+from clusterkit.core.gossip.protocol.messages import Ask, Asked, News, Probe, RingMessage, Urge
+from clusterkit.core.gossip.protocol.sync import AntiEntropy
+from clusterkit.core.gossip.replication.entry import Claim, Rank, Writer
+from clusterkit.core.gossip.replication.state import RingState
+from clusterkit.core.values.payload import encode
 
 TIMERS = Timers(probe_interval=100.0)
 

@@ -5,7 +5,7 @@ from typing import get_args
 
 import pytest
 
-from clusterkit.gossip.protocol import events
+from clusterkit.core.gossip.protocol import events
 
 
 def test_event_and_effect_unions_are_disjoint_and_have_no_duplicates() -> None:

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from clusterkit.gossip.protocol.fanout import ARITY, DIRECT, Fanout, children
+from clusterkit.core.gossip.protocol.fanout import ARITY, DIRECT, Fanout, children
 
 
 def members(count: int) -> list[str]:

@@ -2,7 +2,7 @@
 
 from random import Random
 
-from clusterkit.gossip.protocol.introductions import Introductions
+from clusterkit.core.gossip.protocol.introductions import Introductions
 
 
 def with_members(count, seed=1):

@@ -2,8 +2,8 @@
 
 import pytest
 
-from clusterkit.gossip.members import State
-from clusterkit.gossip.protocol.messages import Hello
+from clusterkit.core.gossip.members import State
+from clusterkit.core.gossip.protocol.messages import Hello
 from tests.unit.gossip.memberships import Mesh
 
 

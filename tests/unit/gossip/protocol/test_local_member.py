@@ -2,11 +2,11 @@
 
 import pytest
 
-from clusterkit.core.identity import NodeId
-from clusterkit.gossip.protocol.local_member import LeaveAcks, LocalMember
-from clusterkit.gossip.replication.entry import Claim, Rank, Writer
-from clusterkit.gossip.replication.frames import Full
-from clusterkit.gossip.replication.state import RingState
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.protocol.local_member import LeaveAcks, LocalMember
+from clusterkit.core.gossip.replication.entry import Claim, Rank, Writer
+from clusterkit.core.gossip.replication.frames import Full
+from clusterkit.core.gossip.replication.state import RingState
 
 TOP = (1 << 64) - 1
 

@@ -2,12 +2,12 @@
 
 import pytest
 
-from clusterkit.core.identity import draw_incarnation
-from clusterkit.gossip.members import State
-from clusterkit.gossip.protocol import upkeep
-from clusterkit.gossip.protocol.events import Insert, Leave, Remove, SetWeight, StartAgain
-from clusterkit.gossip.protocol.messages import FullState, ProbeAck, pack, unpack
-from clusterkit.gossip.replication.frames import MembershipVerdict
+from clusterkit.base.identity import draw_incarnation
+from clusterkit.core.gossip.members import State
+from clusterkit.core.gossip.protocol import upkeep
+from clusterkit.core.gossip.protocol.events import Insert, Leave, Remove, SetWeight, StartAgain
+from clusterkit.core.gossip.protocol.messages import FullState, ProbeAck, pack, unpack
+from clusterkit.core.gossip.replication.frames import MembershipVerdict
 from tests.unit.gossip.memberships import START, WALL, Mesh, node_of
 
 KEPT = 3

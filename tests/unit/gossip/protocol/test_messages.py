@@ -4,10 +4,9 @@ from typing import Any
 
 import pytest
 
-from clusterkit.core.identity import NodeId
-from clusterkit.errors import ProtocolError
-from clusterkit.gossip.protocol.chunks import GotPiece, Piece
-from clusterkit.gossip.protocol.messages import (
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.protocol.chunks import GotPiece, Piece
+from clusterkit.core.gossip.protocol.messages import (
     Absent,
     Accusation,
     Ask,
@@ -30,9 +29,10 @@ from clusterkit.gossip.protocol.messages import (
     pack,
     unpack,
 )
-from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
-from clusterkit.gossip.replication.frames import Clock, Delta, DeltaItem, EntryChange, Full
-from clusterkit.values.payload import encode
+from clusterkit.core.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
+from clusterkit.core.gossip.replication.frames import Clock, Delta, DeltaItem, EntryChange, Full
+from clusterkit.core.values.payload import encode
+from clusterkit.errors import ProtocolError
 
 WRITER = Writer("a", 7)
 STAMP = WriteStamp(5, "a", 7)

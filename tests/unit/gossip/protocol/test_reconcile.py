@@ -2,10 +2,10 @@
 
 import pytest
 
-from clusterkit.gossip.members import MemberRemoved, State
-from clusterkit.gossip.protocol.events import ConnectFailed, KeepLink, Notify, Remove, SetVerdict, SetWeight
-from clusterkit.gossip.protocol.messages import News, Pull
-from clusterkit.gossip.protocol.reported import ReportedMembers
+from clusterkit.core.gossip.members import MemberRemoved, State
+from clusterkit.core.gossip.protocol.events import ConnectFailed, KeepLink, Notify, Remove, SetVerdict, SetWeight
+from clusterkit.core.gossip.protocol.messages import News, Pull
+from clusterkit.core.gossip.protocol.reported import ReportedMembers
 from tests.unit.gossip.memberships import Mesh, node_of, sent
 
 MEMBERS = "abcdefghi"

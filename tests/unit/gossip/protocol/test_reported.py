@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from clusterkit.gossip.members import Member, MemberDown, MemberLeft, MemberRemoved, State
-from clusterkit.gossip.protocol.reported import ReportedMembers
+from clusterkit.core.gossip.members import Member, MemberDown, MemberLeft, MemberRemoved, State
+from clusterkit.core.gossip.protocol.reported import ReportedMembers
 from tests.unit.gossip.memberships import node_of
 
 FORMER, RESTARTED, INSERTED = (Member(node_of("b", incarnation)) for incarnation in (10, 20, 0))

@@ -2,10 +2,10 @@
 
 import pytest
 
-from clusterkit.gossip.members import State
-from clusterkit.gossip.protocol.events import Leave, LeaveAcknowledged, LinkOpened, Remove, SignOfLife
-from clusterkit.gossip.protocol.messages import Accusation, Asked, News, ProbeAck, Refusal
-from clusterkit.gossip.replication.entry import Rank
+from clusterkit.core.gossip.members import State
+from clusterkit.core.gossip.protocol.events import Leave, LeaveAcknowledged, LinkOpened, Remove, SignOfLife
+from clusterkit.core.gossip.protocol.messages import Accusation, Asked, News, ProbeAck, Refusal
+from clusterkit.core.gossip.replication.entry import Rank
 from tests.unit.gossip.memberships import Mesh, node_of
 
 NAMES = "abcdefghijkl"

@@ -4,13 +4,13 @@ from collections.abc import Callable
 
 import pytest
 
-from clusterkit.core.identity import NodeId
-from clusterkit.gossip.members import Member, State
-from clusterkit.gossip.protocol.messages import Claims, FullState, Pull, RingMessage, Update
-from clusterkit.gossip.protocol.sync import AntiEntropy, Peers, PeerState, PullSchedule
-from clusterkit.gossip.replication.entry import Claim, Rank, Writer
-from clusterkit.gossip.replication.frames import ChangeOutcome, Clock, Delta, EntryChange
-from clusterkit.gossip.replication.state import RingState
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.members import Member, State
+from clusterkit.core.gossip.protocol.messages import Claims, FullState, Pull, RingMessage, Update
+from clusterkit.core.gossip.protocol.sync import AntiEntropy, Peers, PeerState, PullSchedule
+from clusterkit.core.gossip.replication.entry import Claim, Rank, Writer
+from clusterkit.core.gossip.replication.frames import ChangeOutcome, Clock, Delta, EntryChange
+from clusterkit.core.gossip.replication.state import RingState
 
 NOW = 100.0
 

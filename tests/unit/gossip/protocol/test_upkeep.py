@@ -2,10 +2,10 @@
 
 import pytest
 
-from clusterkit.gossip.protocol.upkeep import Upkeep
-from clusterkit.gossip.protocol.view import MemberView
-from clusterkit.gossip.replication.entry import Claim, Rank, Writer
-from clusterkit.gossip.replication.state import RingState
+from clusterkit.core.gossip.protocol.upkeep import Upkeep
+from clusterkit.core.gossip.protocol.view import MemberView
+from clusterkit.core.gossip.replication.entry import Claim, Rank, Writer
+from clusterkit.core.gossip.replication.state import RingState
 
 NOW = 100.0
 

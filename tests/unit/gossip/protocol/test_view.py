@@ -1,10 +1,10 @@
 """The member view combines entries and claims, and records when each member's state changed."""
 
-from clusterkit.core.identity import NodeId
-from clusterkit.gossip.members import Member, State
-from clusterkit.gossip.protocol.view import MemberView
-from clusterkit.gossip.replication.entry import Claim, Rank, Writer
-from clusterkit.gossip.replication.state import RingState
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.members import Member, State
+from clusterkit.core.gossip.protocol.view import MemberView
+from clusterkit.core.gossip.replication.entry import Claim, Rank, Writer
+from clusterkit.core.gossip.replication.state import RingState
 
 WALL = 1_700_000_000.0
 UP = Claim(7, 0, Rank.ALIVE, True)

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp, resolve
+from clusterkit.core.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp, resolve
 
 A, B = Writer("a", 7), Writer("b", 8)
 ENTRY = MemberEntry(7, WriteStamp(5, *A), "10.0.0.1", 7022, b"", WriteStamp(5, *A), 1)

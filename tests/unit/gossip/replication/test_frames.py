@@ -1,7 +1,7 @@
 """Which events a clock covers, and the highest incarnation of a name in a received state."""
 
-from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
-from clusterkit.gossip.replication.frames import Clock, Full, known_in
+from clusterkit.core.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
+from clusterkit.core.gossip.replication.frames import Clock, Full, known_in
 
 A = Writer("a", 7)
 EMPTY = Full(Clock({}, {}), {}, {}, {}, {}, {})

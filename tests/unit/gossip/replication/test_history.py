@@ -1,8 +1,8 @@
 """Counts, floors, the log and the frontier of one replica."""
 
-from clusterkit.gossip.replication.entry import Dot, Writer
-from clusterkit.gossip.replication.frames import Clock
-from clusterkit.gossip.replication.history import ReplicaHistory, hash64
+from clusterkit.core.gossip.replication.entry import Dot, Writer
+from clusterkit.core.gossip.replication.frames import Clock
+from clusterkit.core.gossip.replication.history import ReplicaHistory, hash64
 
 A, A2, B = Writer("a", 7), Writer("a", 9), Writer("b", 8)
 

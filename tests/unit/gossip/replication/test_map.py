@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
-from clusterkit.gossip.replication.map import STRANGERS, RingMap
+from clusterkit.core.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
+from clusterkit.core.gossip.replication.map import STRANGERS, RingMap
 
 A = Writer("a", 7)
 ENTRY = MemberEntry(7, WriteStamp(5, *A), "10.0.0.1", 7022, b"", WriteStamp(5, *A), 1)

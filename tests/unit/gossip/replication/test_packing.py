@@ -7,10 +7,9 @@ from typing import Any
 import msgpack
 import pytest
 
-from clusterkit.errors import UsageError
-from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
-from clusterkit.gossip.replication.frames import Clock, Delta, DeltaItem, EntryChange, Full
-from clusterkit.gossip.replication.packing import (
+from clusterkit.core.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
+from clusterkit.core.gossip.replication.frames import Clock, Delta, DeltaItem, EntryChange, Full
+from clusterkit.core.gossip.replication.packing import (
     encode_meta,
     pack_change,
     pack_claim,
@@ -23,7 +22,8 @@ from clusterkit.gossip.replication.packing import (
     unpack_delta,
     unpack_full,
 )
-from clusterkit.gossip.replication.state import RingState
+from clusterkit.core.gossip.replication.state import RingState
+from clusterkit.errors import UsageError
 
 A, A2, B = Writer("a", 7), Writer("a", 9), Writer("b", 8)
 CLAIM = Claim(9, 3, Rank.DOWN, ready=True)

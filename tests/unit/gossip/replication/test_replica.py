@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 
 from clusterkit.clocks.hybrid import HybridClock, stamp_at
-from clusterkit.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
-from clusterkit.gossip.replication.frames import ChangeOutcome, Delta, EntryChange, Full, Safeguards
-from clusterkit.gossip.replication.replica import PARKED, Parking, RingReplica
+from clusterkit.core.gossip.replication.entry import Claim, Dot, MemberEntry, Rank, Writer, WriteStamp
+from clusterkit.core.gossip.replication.frames import ChangeOutcome, Delta, EntryChange, Full, Safeguards
+from clusterkit.core.gossip.replication.replica import PARKED, Parking, RingReplica
 
 NOW = 1_700_000_000.0
 SAFE = Safeguards()

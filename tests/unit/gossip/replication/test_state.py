@@ -6,9 +6,8 @@ from dataclasses import replace
 import pytest
 
 from clusterkit.clocks.hybrid import HybridClock, stamp_at
-from clusterkit.errors import UsageError
-from clusterkit.gossip.replication.entry import Claim, Dot, Rank, Writer, WriteStamp
-from clusterkit.gossip.replication.frames import (
+from clusterkit.core.gossip.replication.entry import Claim, Dot, Rank, Writer, WriteStamp
+from clusterkit.core.gossip.replication.frames import (
     ChangeOutcome,
     Clock,
     Delta,
@@ -17,7 +16,8 @@ from clusterkit.gossip.replication.frames import (
     MembershipVerdict,
     Safeguards,
 )
-from clusterkit.gossip.replication.state import RingState
+from clusterkit.core.gossip.replication.state import RingState
+from clusterkit.errors import UsageError
 
 NOW = 1_700_000_000.0
 SAFE = Safeguards()

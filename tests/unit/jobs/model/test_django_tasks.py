@@ -2,10 +2,10 @@
 
 import pytest
 
+from clusterkit.core.values.payload import encode
 from clusterkit.jobs.model.django_tasks import task_in, task_of, title_of
 from clusterkit.jobs.model.info import describe_job
 from clusterkit.jobs.model.records import JobRecord
-from clusterkit.values.payload import encode
 
 QUEUE = "django:default:mail"
 CALL = ("shop.tasks.send", "[7]", "{}", 0.0)

@@ -8,7 +8,7 @@ from msgpack import packb
 from clusterkit.jobs.model.backlog import offer_of
 from clusterkit.jobs.model.index_plan import Changes, Row, Summary, offer_in, plan_scan, plan_step, ready_since, row_of
 from clusterkit.jobs.model.records import JobRecord
-from clusterkit.store.sql.mark import Mark
+from clusterkit.services.store.sql.mark import Mark
 
 WAITING, SCHEDULED, RUNNING = (("waiting", "f", ""), ("scheduled", "f", ""), ("running", "f", ""))
 MARK = Mark(7, b"request")

@@ -3,7 +3,7 @@ from msgpack import packb
 
 from clusterkit import ValueUnreadable
 from clusterkit.jobs.model import records as r
-from clusterkit.locks.database import incarnation_in, process_in
+from clusterkit.services.locks.database import incarnation_in, process_in
 
 # Stored values of format 1. They must stay readable.
 JOB = [1, "f", "done", b"\x91\x01", b"", 2, 10.0, 11.0, "s", 3, 1.0, 600.0, 60.0, 2, 1, "ab", "a/7/1", 12.0, 13.0]

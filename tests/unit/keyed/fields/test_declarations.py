@@ -9,7 +9,7 @@ from typing import Any, ClassVar, Final, Literal, NamedTuple
 import pytest
 
 from clusterkit import ConfigError
-from clusterkit.keyed.fields.schema import Schema
+from clusterkit.services.keyed.fields.schema import Schema
 from tests.support.state_values import describe
 from tests.unit.keyed.releases import Release, set_in_init
 

@@ -13,8 +13,8 @@ import typing_extensions
 from pydantic import create_model, field_validator
 
 from clusterkit import message
-from clusterkit.values import message_types
-from clusterkit.values.hints import required_keys
+from clusterkit.core.values import message_types
+from clusterkit.core.values.hints import required_keys
 from tests.unit.keyed.releases import Release, record
 
 NEVER = {"migrate": lambda *_: 1 / 0}

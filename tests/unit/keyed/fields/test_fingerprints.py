@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from clusterkit import VectorClock
-from clusterkit.keyed.fields.fingerprints import Fingerprinter
+from clusterkit.services.keyed.fields.fingerprints import Fingerprinter
 
 
 @dataclass(slots=True)

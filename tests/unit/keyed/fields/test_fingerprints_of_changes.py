@@ -9,7 +9,7 @@ import pytest
 from pydantic import BaseModel
 
 from clusterkit import register_type
-from clusterkit.keyed.fields.fingerprints import Fingerprinter
+from clusterkit.services.keyed.fields.fingerprints import Fingerprinter
 
 
 class Closed(BaseModel):

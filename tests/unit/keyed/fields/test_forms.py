@@ -14,8 +14,8 @@ import pytest
 from pydantic import BaseModel, ConfigDict
 
 from clusterkit import register_type
-from clusterkit.keyed.fields.forms import Comparison, Restoration
-from clusterkit.keyed.fields.inferred import FieldClasses
+from clusterkit.services.keyed.fields.forms import Comparison, Restoration
+from clusterkit.services.keyed.fields.inferred import FieldClasses
 from tests.support.state_values import describe
 from tests.unit.keyed.releases import Release, set_in_init, warnings_for
 

@@ -14,7 +14,7 @@ from pydantic import BaseModel, Field, PrivateAttr
 
 from clusterkit import register_type
 from clusterkit.errors import ConfigError
-from clusterkit.keyed.fields.forms import Restoration
+from clusterkit.services.keyed.fields.forms import Restoration
 from tests.unit.keyed.releases import Release, set_in_init, warnings_for
 
 

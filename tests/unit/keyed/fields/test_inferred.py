@@ -7,7 +7,7 @@ from enum import Enum
 import pytest
 
 from clusterkit import UnsupportedPayload, register_type
-from clusterkit.keyed.fields.inferred import FieldClasses
+from clusterkit.services.keyed.fields.inferred import FieldClasses
 from tests.unit.keyed.releases import Release, set_in_init
 
 NO_ANNOTATION = set_in_init(list)

@@ -11,8 +11,8 @@ import pytest
 from pydantic import BaseModel, ConfigDict, Field, field_validator, model_validator
 
 from clusterkit import UnsupportedPayload, register_type
-from clusterkit.keyed.fields.saved_values import FieldPacker
-from clusterkit.values.codecs.base import Tagged
+from clusterkit.core.values.codecs.base import Tagged
+from clusterkit.services.keyed.fields.saved_values import FieldPacker
 from tests.unit.keyed.releases import KINDS, Release, record
 
 each_kind = pytest.mark.parametrize("kind", KINDS)

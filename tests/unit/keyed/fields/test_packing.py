@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.keyed.fields.saved_values import forms_of, shapes_of
-from clusterkit.keyed.model.snapshot import unpack_snapshot
+from clusterkit.services.keyed.fields.saved_values import forms_of, shapes_of
+from clusterkit.services.keyed.model.snapshot import unpack_snapshot
 from tests.unit.keyed.releases import Release, record
 
 

@@ -11,12 +11,12 @@ import pytest
 from pydantic import SecretStr
 
 from clusterkit import UnsupportedPayload, VectorClock
-from clusterkit.keyed.fields.saved_values import FieldPacker, is_same
-from clusterkit.keyed.model.snapshot import unpack_snapshot
-from clusterkit.values.checksums import text_of_hint
-from clusterkit.values.codecs.base import Tagged
-from clusterkit.values.payload import decode_plain
-from clusterkit.values.references import REF_NAME
+from clusterkit.core.values.checksums import text_of_hint
+from clusterkit.core.values.codecs.base import Tagged
+from clusterkit.core.values.payload import decode_plain
+from clusterkit.core.values.references import REF_NAME
+from clusterkit.services.keyed.fields.saved_values import FieldPacker, is_same
+from clusterkit.services.keyed.model.snapshot import unpack_snapshot
 from tests.unit.keyed.releases import KINDS, Release, record
 
 NEW_YORK = ZoneInfo("America/New_York")

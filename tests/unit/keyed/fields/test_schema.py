@@ -13,7 +13,7 @@ import pytest
 from pydantic import BaseModel
 
 from clusterkit import ConfigError, UnsupportedPayload
-from clusterkit.keyed.fields.schema import Schema, missing_defaults
+from clusterkit.services.keyed.fields.schema import Schema, missing_defaults
 
 
 @dataclass

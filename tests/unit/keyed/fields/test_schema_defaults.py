@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from clusterkit.keyed.fields.schema import missing_defaults
+from clusterkit.services.keyed.fields.schema import missing_defaults
 
 
 @dataclass

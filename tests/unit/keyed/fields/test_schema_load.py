@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from clusterkit.keyed.fields.saved_values import is_same, parse
-from clusterkit.keyed.model.snapshot import unpack_snapshot
+from clusterkit.services.keyed.fields.saved_values import is_same, parse
+from clusterkit.services.keyed.model.snapshot import unpack_snapshot
 from tests.unit.keyed.releases import Release, record
 
 

@@ -15,8 +15,8 @@ import pytest
 from pydantic import BaseModel
 
 from clusterkit import UnsupportedPayload, register_type
-from clusterkit.keyed.fields.saved_values import FieldPacker
-from clusterkit.keyed.model.snapshot import unpack_snapshot
+from clusterkit.services.keyed.fields.saved_values import FieldPacker
+from clusterkit.services.keyed.model.snapshot import unpack_snapshot
 from tests.support.state_values import describe
 from tests.unit.keyed.releases import Release, set_in_init, warnings_for
 

@@ -7,8 +7,8 @@ import pytest
 from pydantic import BaseModel
 
 from clusterkit import MessageTooLarge, register_type
-from clusterkit.keyed.fields.schema import Schema
-from clusterkit.keyed.fields.sizes import MAX_PARTS, refuse_far_too_large
+from clusterkit.services.keyed.fields.schema import Schema
+from clusterkit.services.keyed.fields.sizes import MAX_PARTS, refuse_far_too_large
 
 TEXT = "x" * (3 << 20)
 MAXIMUM = 1 << 20

@@ -11,9 +11,9 @@ from typing import Any, NamedTuple, TypedDict
 
 import pytest
 
-from clusterkit.keyed.fields.survey import Survey
-from clusterkit.values.annotations import codec_of
-from clusterkit.values.payload_checks import MAX_DEPTH, MAX_WIDTH
+from clusterkit.core.values.annotations import codec_of
+from clusterkit.core.values.payload_checks import MAX_DEPTH, MAX_WIDTH
+from clusterkit.services.keyed.fields.survey import Survey
 
 
 class Line(TypedDict):

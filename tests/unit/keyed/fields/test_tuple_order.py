@@ -6,10 +6,10 @@ from typing import Any, NamedTuple, TypedDict
 
 import pytest
 
-from clusterkit.keyed.model.snapshot import unpack_snapshot
-from clusterkit.values.codecs.base import Codec
-from clusterkit.values.codecs.containers import ListCodec, UnionCodec
-from clusterkit.values.tuple_order import TupleOrder
+from clusterkit.core.values.codecs.base import Codec
+from clusterkit.core.values.codecs.containers import ListCodec, UnionCodec
+from clusterkit.core.values.tuple_order import TupleOrder
+from clusterkit.services.keyed.model.snapshot import unpack_snapshot
 from tests.unit.keyed.releases import Release, record
 
 NONE = {"thing": None}

@@ -10,9 +10,9 @@ import pytest
 from pydantic import BaseModel, Field, field_validator
 
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.keyed.fields import packing
-from clusterkit.keyed.fields.saved_values import forms_of, shapes_of, zones_of
-from clusterkit.keyed.fields.schema import Schema
+from clusterkit.services.keyed.fields import packing
+from clusterkit.services.keyed.fields.saved_values import forms_of, shapes_of, zones_of
+from clusterkit.services.keyed.fields.schema import Schema
 
 ZONES = [UTC, ZoneInfo("Europe/Paris"), ZoneInfo("Asia/Tokyo")]
 validated = []

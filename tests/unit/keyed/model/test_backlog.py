@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from clusterkit.keyed.model.backlog import LONGEST_SLOT, AlarmBacklog
+from clusterkit.services.keyed.model.backlog import LONGEST_SLOT, AlarmBacklog
 
 
 @pytest.mark.parametrize("seed", range(5))

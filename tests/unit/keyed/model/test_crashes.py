@@ -1,6 +1,6 @@
 """The backoff of a key that keeps crashing."""
 
-from clusterkit.keyed.model.crashes import CrashHistory
+from clusterkit.services.keyed.model.crashes import CrashHistory
 
 
 def test_pauses_double_up_to_a_minute_per_key() -> None:

@@ -10,11 +10,11 @@ from msgpack import unpackb
 from pydantic import BaseModel, ConfigDict, Field
 
 from clusterkit import message
-from clusterkit.keyed.model.defaults import without_defaults
-from clusterkit.values.canonical import canonical
-from clusterkit.values.packer import pack
-from clusterkit.values.payload import convert
-from clusterkit.values.signatures import function_signature
+from clusterkit.core.values.canonical import canonical
+from clusterkit.core.values.packer import pack
+from clusterkit.core.values.payload import convert
+from clusterkit.core.values.signatures import function_signature
+from clusterkit.services.keyed.model.defaults import without_defaults
 
 
 @dataclass(frozen=True)

@@ -5,7 +5,7 @@ from random import Random
 import msgpack
 import pytest
 
-from clusterkit.keyed.model.notices import (
+from clusterkit.services.keyed.model.notices import (
     HORIZON,
     LONGEST_WRITE,
     NO_NOTICES,
@@ -17,7 +17,7 @@ from clusterkit.keyed.model.notices import (
     notice_time,
     plan_notices,
 )
-from clusterkit.keyed.model.snapshot import LAST_TIME, ActorSnapshot, Alarm, pack_snapshot, unpack_snapshot
+from clusterkit.services.keyed.model.snapshot import LAST_TIME, ActorSnapshot, Alarm, pack_snapshot, unpack_snapshot
 
 NAME_1 = "at/001800000000/fdee430d40bd57deeac186cd9790033d"
 NOTICE_1 = b"\x94\x01\xa3ada\xa217\xcbA\xd9T\xfc@\x00\x00\x00"

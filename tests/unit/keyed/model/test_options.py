@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from clusterkit import ConfigError
-from clusterkit.keyed.model.options import ActorOptions
+from clusterkit.services.keyed.model.options import ActorOptions
 
 INVALID: dict[str, list[Any]] = {
     "hold": ["no"],

@@ -5,7 +5,7 @@ from random import Random
 import msgpack
 import pytest
 
-from clusterkit.keyed.model.receipts import (
+from clusterkit.services.keyed.model.receipts import (
     BEGUN,
     MAX_OUTCOME,
     NO_RECEIPTS,
@@ -17,7 +17,7 @@ from clusterkit.keyed.model.receipts import (
     Receipt,
     Receipts,
 )
-from clusterkit.keyed.model.snapshot import DELETED, ActorSnapshot, Alarm, pack_snapshot, unpack_snapshot
+from clusterkit.services.keyed.model.snapshot import DELETED, ActorSnapshot, Alarm, pack_snapshot, unpack_snapshot
 
 NAMED, UNNAMED = Envelope(b"t1", 100.0, b"name", b"digest", 900.0), Envelope(b"t2", 50.0)
 

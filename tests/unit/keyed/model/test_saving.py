@@ -12,7 +12,15 @@ from operator import attrgetter
 
 import pytest
 
-from clusterkit.keyed.model.saving import CAPTURE_BUDGET, Effect, Phase, Postponed, Reply, SavingMachine, Unsaved
+from clusterkit.services.keyed.model.saving import (
+    CAPTURE_BUDGET,
+    Effect,
+    Phase,
+    Postponed,
+    Reply,
+    SavingMachine,
+    Unsaved,
+)
 
 PACKING = {Effect.SAVE, Effect.CAPTURE, Effect.CAPTURE_FOR_TASKS}
 MAX_TASKS = 2

@@ -10,8 +10,8 @@ import msgpack
 import pytest
 
 from clusterkit import ConfigError
-from clusterkit.keyed.fields.schema import Schema
-from clusterkit.keyed.model.snapshot import (
+from clusterkit.services.keyed.fields.schema import Schema
+from clusterkit.services.keyed.model.snapshot import (
     JOB_TAG,
     LAST_TIME,
     ActorSnapshot,

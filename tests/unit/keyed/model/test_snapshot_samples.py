@@ -9,8 +9,8 @@ from typing import Any, TypedDict
 
 import pytest
 
-from clusterkit.keyed.fields.schema import Schema
-from clusterkit.keyed.model.snapshot import unpack_snapshot
+from clusterkit.services.keyed.fields.schema import Schema
+from clusterkit.services.keyed.model.snapshot import unpack_snapshot
 
 
 class Level(IntEnum):

@@ -3,7 +3,7 @@
 import pytest
 
 from clusterkit import NodeId, StoreError
-from clusterkit.keyed.model.views import UNSETTLED, ViewEntry, Views, view_of
+from clusterkit.services.keyed.model.views import UNSETTLED, ViewEntry, Views, view_of
 
 FORMAT_1 = b"\x94\x01\xc4\x02g1\xc4\x02b1\x81\xa3a/7\x94\xa1x\xc4\x01w\xcb@$\x00\x00\x00\x00\x00\x00\x00"
 

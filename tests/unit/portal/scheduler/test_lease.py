@@ -10,12 +10,12 @@ from clusterkit.errors import Conflict
 from clusterkit.portal.keys import StoreKeys
 from clusterkit.portal.scheduler.lease import HostLease
 from clusterkit.portal.scheduler.records import AgentHost
-from clusterkit.store.local import LocalStore
+from clusterkit.services.store.local import LocalStore
 
 
 async def test_a_lease_expires_while_the_machine_is_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
     suspended, kill = 0.0, AsyncMock()
-    monkeypatch.setattr("clusterkit.locks.lease_timer.waking_time", lambda: suspended)
+    monkeypatch.setattr("clusterkit.services.locks.lease_timer.waking_time", lambda: suspended)
     async with LocalStore() as store:
         lease = HostLease([StoreKeys(store)], "one", 600.0, "", AsyncMock(), kill)
         assert await lease.renew(AgentHost)

@@ -15,7 +15,7 @@ from clusterkit.portal.keys import StoreKeys
 from clusterkit.portal.scheduler.records import AgentHost, Worker
 from clusterkit.portal.scheduler.transfer import CREATE_WORKER, Transfer
 from clusterkit.portal.scheduler.web import transfer_app
-from clusterkit.store.local import LocalStore
+from clusterkit.services.store.local import LocalStore
 from tests.conftest import eventually
 
 URL = "http://127.0.0.1:8080"

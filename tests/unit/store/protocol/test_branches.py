@@ -2,11 +2,11 @@
 
 import pytest
 
-from clusterkit.store.protocol.entries import Term
-from clusterkit.store.protocol.events import Campaign, Conflicted, Forced, InviteReplicas, PartitionSeed
-from clusterkit.store.protocol.messages import Download, Prepare
-from clusterkit.store.protocol.operations import KeyOperation
-from clusterkit.store.protocol.placement import CATALOG, View
+from clusterkit.services.store.protocol.entries import Term
+from clusterkit.services.store.protocol.events import Campaign, Conflicted, Forced, InviteReplicas, PartitionSeed
+from clusterkit.services.store.protocol.messages import Download, Prepare
+from clusterkit.services.store.protocol.operations import KeyOperation
+from clusterkit.services.store.protocol.placement import CATALOG, View
 from tests.unit.store.protocol.cluster import PART, A, B, Belief, C, Cluster, D, E, F, X, Y, Z
 
 

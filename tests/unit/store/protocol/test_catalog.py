@@ -1,9 +1,9 @@
 """The entries of the catalog."""
 
-from clusterkit.store.protocol import catalog
-from clusterkit.store.protocol.entries import StoreEntry
-from clusterkit.store.protocol.placement import CATALOG, partition_of
-from clusterkit.store.protocol.records import pack_rows
+from clusterkit.services.store.protocol import catalog
+from clusterkit.services.store.protocol.entries import StoreEntry
+from clusterkit.services.store.protocol.placement import CATALOG, partition_of
+from clusterkit.services.store.protocol.records import pack_rows
 from tests.unit.store.protocol.cluster import PART, A, B, Cluster
 
 RECORD = catalog.first_record("branch", (A, B))

@@ -2,10 +2,10 @@
 
 import pytest
 
-from clusterkit.store.protocol import catalog
-from clusterkit.store.protocol.entries import NO_TERM, StoreEntry
-from clusterkit.store.protocol.records import pack_rows
-from clusterkit.store.protocol.replica import Replica
+from clusterkit.services.store.protocol import catalog
+from clusterkit.services.store.protocol.entries import NO_TERM, StoreEntry
+from clusterkit.services.store.protocol.records import pack_rows
+from clusterkit.services.store.protocol.replica import Replica
 
 
 @pytest.mark.parametrize("cause", [catalog.NO_QUORUM, catalog.ROLLBACK, catalog.MERGE])

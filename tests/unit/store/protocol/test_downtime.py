@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.store.protocol.downtime import IN_MEMORY, ON_DISK, Downtimes
-from clusterkit.store.protocol.placement import View
-from clusterkit.store.protocol.reconfiguration import CALM
+from clusterkit.services.store.protocol.downtime import IN_MEMORY, ON_DISK, Downtimes
+from clusterkit.services.store.protocol.placement import View
+from clusterkit.services.store.protocol.reconfiguration import CALM
 from tests.unit.store.protocol.cluster import PART, A, B, Belief, C, Cluster, D, E, F, X, Y
 from tests.unit.store.protocol.test_placement import peer
 from tests.unit.store.protocol.test_reconfiguration import configurations, holders

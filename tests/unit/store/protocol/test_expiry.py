@@ -2,11 +2,11 @@
 
 import pytest
 
-from clusterkit.store.protocol.context import Context
-from clusterkit.store.protocol.election import check_expiry
-from clusterkit.store.protocol.entries import Term
-from clusterkit.store.protocol.replica import Replica
-from clusterkit.store.protocol.transfer import read_values
+from clusterkit.services.store.protocol.context import Context
+from clusterkit.services.store.protocol.election import check_expiry
+from clusterkit.services.store.protocol.entries import Term
+from clusterkit.services.store.protocol.replica import Replica
+from clusterkit.services.store.protocol.transfer import read_values
 
 PART = 768
 

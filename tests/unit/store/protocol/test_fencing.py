@@ -8,11 +8,11 @@ import pytest
 
 from clusterkit import LocalStore, LockLost, StaleToken
 from clusterkit.errors import ConfigError
-from clusterkit.store.protocol.entries import NO_CLOCK, StoreEntry, Term
-from clusterkit.store.protocol.fencing import MARK, check_fence, count_keys, raise_mark
-from clusterkit.store.protocol.merging import meet
-from clusterkit.store.protocol.operations import OK, STALE, KeyOperation, Outcome, decide
-from clusterkit.store.protocol.replica import Replica
+from clusterkit.services.store.protocol.entries import NO_CLOCK, StoreEntry, Term
+from clusterkit.services.store.protocol.fencing import MARK, check_fence, count_keys, raise_mark
+from clusterkit.services.store.protocol.merging import meet
+from clusterkit.services.store.protocol.operations import OK, STALE, KeyOperation, Outcome, decide
+from clusterkit.services.store.protocol.replica import Replica
 from tests.unit.store.copies import REIGN
 
 KEY = f"{MARK}report"

@@ -1,6 +1,6 @@
 """Which peers a member works with when its ring has several stores."""
 
-from clusterkit.store.protocol.foreign import Screening, StoreClaim, screen
+from clusterkit.services.store.protocol.foreign import Screening, StoreClaim, screen
 
 
 def claim(name, stores, voters, stamp=1):

@@ -3,10 +3,10 @@
 from types import SimpleNamespace
 
 from clusterkit import VectorClock
-from clusterkit.store.protocol.entries import NO_CLOCK, LogPosition, StoreEntry, Term
-from clusterkit.store.protocol.history import MAX_BRANCHES, trimmed
-from clusterkit.store.protocol.replica import Replica, ReplicaStatus
-from clusterkit.store.protocol.tally import VoteTally
+from clusterkit.services.store.protocol.entries import NO_CLOCK, LogPosition, StoreEntry, Term
+from clusterkit.services.store.protocol.history import MAX_BRANCHES, trimmed
+from clusterkit.services.store.protocol.replica import Replica, ReplicaStatus
+from clusterkit.services.store.protocol.tally import VoteTally
 
 
 def test_an_old_branch_stays_only_if_it_has_a_value_or_was_just_merged():

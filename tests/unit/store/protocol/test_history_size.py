@@ -2,8 +2,8 @@
 
 import pytest
 
-from clusterkit.store.protocol.events import Forced
-from clusterkit.store.protocol.history import MAX_BRANCHES
+from clusterkit.services.store.protocol.events import Forced
+from clusterkit.services.store.protocol.history import MAX_BRANCHES
 from tests.unit.store.protocol.cluster import A, B, C, Cluster
 
 TIMES = 2 * MAX_BRANCHES

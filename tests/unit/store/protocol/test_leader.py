@@ -5,8 +5,8 @@ from itertools import groupby
 
 import pytest
 
-from clusterkit.store.protocol.leader import FollowerState, Leader, Progress
-from clusterkit.store.protocol.replica import Replica
+from clusterkit.services.store.protocol.leader import FollowerState, Leader, Progress
+from clusterkit.services.store.protocol.replica import Replica
 from tests.unit.store.protocol.cluster import PART, A, B, C, Cluster
 
 

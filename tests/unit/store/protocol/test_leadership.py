@@ -2,11 +2,11 @@
 
 import pytest
 
-from clusterkit.store.protocol.events import Committed, Decided, Submit
-from clusterkit.store.protocol.follower import confirm_read
-from clusterkit.store.protocol.messages import Prepare
-from clusterkit.store.protocol.operations import MOVED, OK, SILENT, STALE, KeyOperation
-from clusterkit.store.protocol.placement import partition_of
+from clusterkit.services.store.protocol.events import Committed, Decided, Submit
+from clusterkit.services.store.protocol.follower import confirm_read
+from clusterkit.services.store.protocol.messages import Prepare
+from clusterkit.services.store.protocol.operations import MOVED, OK, SILENT, STALE, KeyOperation
+from clusterkit.services.store.protocol.placement import partition_of
 from tests.unit.store.protocol.cluster import PART, A, B, C, Cluster, D, E, X, Y, Z, get, put
 
 ALONE = partition_of(1, 0)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from clusterkit.store.protocol.entries import NO_CLOCK, LogPosition, StoreEntry, Term
-from clusterkit.store.protocol.lineage import Lineage, Run, disown, unpack_lineage, with_mark
-from clusterkit.store.protocol.replica import Replica, ReplicaStatus
+from clusterkit.services.store.protocol.entries import NO_CLOCK, LogPosition, StoreEntry, Term
+from clusterkit.services.store.protocol.lineage import Lineage, Run, disown, unpack_lineage, with_mark
+from clusterkit.services.store.protocol.replica import Replica, ReplicaStatus
 
 FIRST, SECOND = Run(0, "first", 0), Run(10, "second", 500)
 MARK = Lineage((FIRST, SECOND), 15)

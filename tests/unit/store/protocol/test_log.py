@@ -2,8 +2,8 @@
 
 import gc
 
-from clusterkit.store.protocol.entries import NO_TERM, Change, LogPosition, StoreEntry, Term, written
-from clusterkit.store.protocol.replica import MAX_LOG, ChangeLog
+from clusterkit.services.store.protocol.entries import NO_TERM, Change, LogPosition, StoreEntry, Term, written
+from clusterkit.services.store.protocol.replica import MAX_LOG, ChangeLog
 
 REIGN = Term(2, "a/1", "x")
 OTHER = StoreEntry(b"old", Term(1, "b/1", "y"), 4)

@@ -3,11 +3,11 @@
 import pytest
 
 from clusterkit.errors import UsageError
-from clusterkit.store.protocol.events import CatalogChanged, Departed, Discovered, Forget, InviteReplicas
-from clusterkit.store.protocol.messages import Peek, ReadStatus, Survey
-from clusterkit.store.protocol.placement import CATALOG
-from clusterkit.store.protocol.records import unpack_entry
-from clusterkit.store.protocol.wire import PlainRequest, unpack_request
+from clusterkit.services.store.protocol.events import CatalogChanged, Departed, Discovered, Forget, InviteReplicas
+from clusterkit.services.store.protocol.messages import Peek, ReadStatus, Survey
+from clusterkit.services.store.protocol.placement import CATALOG
+from clusterkit.services.store.protocol.records import unpack_entry
+from clusterkit.services.store.protocol.wire import PlainRequest, unpack_request
 from tests.unit.store.protocol.cluster import PART, A, B, C, Cluster, D, put
 
 

@@ -5,12 +5,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clusterkit.errors import ConfigError, UsageError
-from clusterkit.store.client.places import key_places
-from clusterkit.store.protocol.entries import StoreEntry, Term
-from clusterkit.store.protocol.history import History
-from clusterkit.store.protocol.merging import check_merge, fitting, meet, merged
-from clusterkit.store.protocol.operations import KeyOperation, decide
-from clusterkit.store.protocol.replica import Replica
+from clusterkit.services.store.protocol.entries import StoreEntry, Term
+from clusterkit.services.store.protocol.history import History
+from clusterkit.services.store.protocol.merging import check_merge, fitting, meet, merged
+from clusterkit.services.store.protocol.operations import KeyOperation, decide
+from clusterkit.services.store.protocol.replica import Replica
+from clusterkit.services.store.routing.places import key_places
 
 COMMON = Term(1, "a/1", "x")
 OURS = Term(2, "b/1", "x")

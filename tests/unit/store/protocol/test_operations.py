@@ -1,6 +1,15 @@
-from clusterkit.store.protocol.entries import StoreEntry, Term, version_of
-from clusterkit.store.protocol.operations import CONFLICT, MOVED, OK, KeyOperation, Outcome, decide, limited, outcome_of
-from clusterkit.store.protocol.replica import Replica
+from clusterkit.services.store.protocol.entries import StoreEntry, Term, version_of
+from clusterkit.services.store.protocol.operations import (
+    CONFLICT,
+    MOVED,
+    OK,
+    KeyOperation,
+    Outcome,
+    decide,
+    limited,
+    outcome_of,
+)
+from clusterkit.services.store.protocol.replica import Replica
 
 FIRST = Term(1, "a/1", "x")
 NEXT = Term(2, "b/1", "y")

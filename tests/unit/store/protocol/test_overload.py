@@ -2,10 +2,10 @@
 
 import pytest
 
-from clusterkit.store.protocol.catalog import first_record
-from clusterkit.store.protocol.events import Campaign, Campaigned, PartitionSeed
-from clusterkit.store.protocol.messages import Prepare
-from clusterkit.store.protocol.placement import CATALOG, MAX_COPIES
+from clusterkit.services.store.protocol.catalog import first_record
+from clusterkit.services.store.protocol.events import Campaign, Campaigned, PartitionSeed
+from clusterkit.services.store.protocol.messages import Prepare
+from clusterkit.services.store.protocol.placement import CATALOG, MAX_COPIES
 from tests.unit.store.protocol.cluster import PART, A, B, C, Cluster
 
 MANY = tuple(f"m{number}/m1" for number in range(48))

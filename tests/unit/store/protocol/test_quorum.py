@@ -3,12 +3,12 @@
 from itertools import combinations, product
 
 from clusterkit.clocks.vector import VectorClock
-from clusterkit.store.protocol.catalog import first_record
-from clusterkit.store.protocol.entries import LogPosition, Term
-from clusterkit.store.protocol.history import History, clock_at
-from clusterkit.store.protocol.quorum import has_all_survivors, has_quorum, name_of
-from clusterkit.store.protocol.replica import Replica, ReplicaStatus
-from clusterkit.store.protocol.tally import VoteTally
+from clusterkit.services.store.protocol.catalog import first_record
+from clusterkit.services.store.protocol.entries import LogPosition, Term
+from clusterkit.services.store.protocol.history import History, clock_at
+from clusterkit.services.store.protocol.quorum import has_all_survivors, has_quorum, name_of
+from clusterkit.services.store.protocol.replica import Replica, ReplicaStatus
+from clusterkit.services.store.protocol.tally import VoteTally
 from tests.unit.store.protocol.cluster import A, B, Belief, C, D, E
 
 FIVE = (A, B, C, D, E)

@@ -6,8 +6,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clusterkit.clocks.vector import VectorClock
-from clusterkit.store.protocol.entries import NO_TERM, Change, LogPosition, StoreEntry, Term
-from clusterkit.store.protocol.records import (
+from clusterkit.core.values.payload import decode, encode
+from clusterkit.core.values.signatures import UNTYPED
+from clusterkit.core.wire.messages import pack
+from clusterkit.services.store.protocol.entries import NO_TERM, Change, LogPosition, StoreEntry, Term
+from clusterkit.services.store.protocol.records import (
     change_of,
     join_rows,
     pack_rows,
@@ -18,10 +21,7 @@ from clusterkit.store.protocol.records import (
     unpack_saved_status,
     unpack_status,
 )
-from clusterkit.store.protocol.replica import Replica, ReplicaStatus
-from clusterkit.values.payload import decode, encode
-from clusterkit.values.signatures import UNTYPED
-from clusterkit.wire.messages import pack
+from clusterkit.services.store.protocol.replica import Replica, ReplicaStatus
 
 FIRST, SECOND = Term(1, "a/1", "x"), Term(2, "b/2", "y")
 terms = st.sampled_from([FIRST, SECOND])

@@ -1,6 +1,6 @@
 from clusterkit.clocks.vector import VectorClock
-from clusterkit.store.protocol.entries import NO_TERM, Change, LogPosition, StoreEntry, Term, version_of
-from clusterkit.store.protocol.replica import MAX_LOG, Replica
+from clusterkit.services.store.protocol.entries import NO_TERM, Change, LogPosition, StoreEntry, Term, version_of
+from clusterkit.services.store.protocol.replica import MAX_LOG, Replica
 
 FIRST = Term(1, "a/1", "x")
 SECOND = Term(2, "b/1", "x")

@@ -2,11 +2,11 @@
 
 import pytest
 
-from clusterkit.store.protocol import leadership, stream, transfer
-from clusterkit.store.protocol.events import Submit
-from clusterkit.store.protocol.messages import Adopt, Append, Download, Prepare, ReadLog, Suffix
-from clusterkit.store.protocol.operations import OK, KeyOperation
-from clusterkit.store.protocol.records import pack_rows
+from clusterkit.services.store.protocol import leadership, stream, transfer
+from clusterkit.services.store.protocol.events import Submit
+from clusterkit.services.store.protocol.messages import Adopt, Append, Download, Prepare, ReadLog, Suffix
+from clusterkit.services.store.protocol.operations import OK, KeyOperation
+from clusterkit.services.store.protocol.records import pack_rows
 from tests.unit.store.protocol.cluster import PART, A, B, C, Cluster, D, get, put
 
 LIMIT = 250  # bytes: two small changes

@@ -4,13 +4,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.store.protocol import ticket_entries
-from clusterkit.store.protocol.entries import NO_CLOCK, StoreEntry, Term
-from clusterkit.store.protocol.fencing import TICKETS, count_keys
-from clusterkit.store.protocol.merging import meet
-from clusterkit.store.protocol.operations import CONFLICT, OK, SILENT, STALE, KeyOperation
-from clusterkit.store.protocol.tickets import FINISHED, SharedWrite, next_claim, query_about
-from clusterkit.store.sql.plan import TICKET, Plan, Row, Snapshot
+from clusterkit.services.store.protocol import ticket_entries
+from clusterkit.services.store.protocol.entries import NO_CLOCK, StoreEntry, Term
+from clusterkit.services.store.protocol.fencing import TICKETS, count_keys
+from clusterkit.services.store.protocol.merging import meet
+from clusterkit.services.store.protocol.operations import CONFLICT, OK, SILENT, STALE, KeyOperation
+from clusterkit.services.store.protocol.tickets import FINISHED, SharedWrite, next_claim, query_about
+from clusterkit.services.store.sql.plan import TICKET, Plan, Row, Snapshot
 from tests.unit.store.protocol.cluster import PART, Cluster, X
 
 PUT = SharedWrite("put", PART, "s\0key", b"ours", request=b"id")

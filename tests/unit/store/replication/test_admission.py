@@ -1,9 +1,9 @@
 """Which of several members with one replica id is accepted."""
 
-from clusterkit.core.identity import NodeId
-from clusterkit.gossip.members import Member
-from clusterkit.store.protocol.lineage import Lineage, Run
-from clusterkit.store.replication.admission import Admission, Entry
+from clusterkit.base.identity import NodeId
+from clusterkit.core.gossip.members import Member
+from clusterkit.services.store.protocol.lineage import Lineage, Run
+from clusterkit.services.store.replication.admission import Admission, Entry
 
 
 def entry(name, started, host="10.0.0.1", **fields):

@@ -10,8 +10,8 @@ import uvloop
 
 from clusterkit.errors import StoreError
 from clusterkit.runtime import Tasks, now
-from clusterkit.store.protocol.events import Save
-from clusterkit.store.replication.journal import Journal
+from clusterkit.services.store.protocol.events import Save
+from clusterkit.services.store.replication.journal import Journal
 from tests.support.nodes import eventually
 
 
@@ -99,7 +99,7 @@ async def test_flushes_during_a_save_share_one_transaction_after_it():
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
 def test_the_disk_is_blamed_only_while_it_writes_and_not_for_a_blocked_loop(new_loop, monkeypatch, caplog):
-    monkeypatch.setattr("clusterkit.store.replication.journal._HANGING", 0.01)
+    monkeypatch.setattr("clusterkit.services.store.replication.journal._HANGING", 0.01)
     disk, may_end, has_ended = FakeDisk(), threading.Event(), threading.Event()
     disk.write = lambda *_: may_end.wait(60)
 
@@ -123,7 +123,7 @@ def test_the_disk_is_blamed_only_while_it_writes_and_not_for_a_blocked_loop(new_
 
 async def test_a_slow_write_is_logged_only_if_it_outlasts_a_second_look(monkeypatch, caplog):
     """Whatever has blocked the loop until the first look may also have kept the GIL from the thread."""
-    monkeypatch.setattr("clusterkit.store.replication.journal._HANGING", 0.01)
+    monkeypatch.setattr("clusterkit.services.store.replication.journal._HANGING", 0.01)
     disk, may_end = FakeDisk(), threading.Event()
     disk.write = lambda *_: may_end.wait(60)
     journal = Journal(disk, Tasks("test"), disk.calls.append)

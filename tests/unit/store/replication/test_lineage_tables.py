@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from clusterkit.errors import StoreError
-from clusterkit.store.protocol.entries import NO_CLOCK, Change, LogPosition, StoreEntry, Term
-from clusterkit.store.protocol.events import Header
-from clusterkit.store.protocol.lineage import Lineage, Run
-from clusterkit.store.protocol.replica import ReplicaStatus
-from clusterkit.store.replication.replica_file import FILE, ReplicaFile
+from clusterkit.services.store.protocol.entries import NO_CLOCK, Change, LogPosition, StoreEntry, Term
+from clusterkit.services.store.protocol.events import Header
+from clusterkit.services.store.protocol.lineage import Lineage, Run
+from clusterkit.services.store.protocol.replica import ReplicaStatus
+from clusterkit.services.store.replication.replica_file import FILE, ReplicaFile
 
 SAMPLE = Path(__file__).parents[1] / "samples" / "replicas_2_lineage.sqlite"
 TERM = Term(1, "a/first", "branch")

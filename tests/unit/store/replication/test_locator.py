@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from clusterkit.store.protocol.placement import Peer, View
-from clusterkit.store.replication.locator import Locator
+from clusterkit.services.store.protocol.placement import Peer, View
+from clusterkit.services.store.replication.locator import Locator
 from tests.unit.store.protocol.cluster import PART, A, B, C
 
 

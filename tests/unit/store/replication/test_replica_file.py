@@ -12,12 +12,12 @@ import pytest
 
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.errors import StoreError
-from clusterkit.store.file import StoreFile
-from clusterkit.store.protocol.entries import NO_CLOCK, Change, LogPosition, StoreEntry, Term
-from clusterkit.store.protocol.events import Header
-from clusterkit.store.protocol.replica import Replica, ReplicaStatus
-from clusterkit.store.replication import replica_file
-from clusterkit.store.replication.replica_file import FILE, ReplicaFile
+from clusterkit.services.store.file import StoreFile
+from clusterkit.services.store.protocol.entries import NO_CLOCK, Change, LogPosition, StoreEntry, Term
+from clusterkit.services.store.protocol.events import Header
+from clusterkit.services.store.protocol.replica import Replica, ReplicaStatus
+from clusterkit.services.store.replication import replica_file
+from clusterkit.services.store.replication.replica_file import FILE, ReplicaFile
 
 SAMPLE = Path(__file__).parents[1] / "samples" / "replicas_1.sqlite"
 FIRST, LATER = Term(1, "a/5f", "1.a/5f"), Term(4, "b/77", "4.b/77")

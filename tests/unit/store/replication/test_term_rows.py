@@ -6,11 +6,11 @@ from contextlib import closing
 
 import pytest
 
-from clusterkit.store.protocol.entries import NO_CLOCK, Change, LogPosition, StoreEntry, Term
-from clusterkit.store.protocol.events import Header
-from clusterkit.store.protocol.replica import ReplicaStatus
-from clusterkit.store.replication import replica_file
-from clusterkit.store.replication.replica_file import FILE, ReplicaFile
+from clusterkit.services.store.protocol.entries import NO_CLOCK, Change, LogPosition, StoreEntry, Term
+from clusterkit.services.store.protocol.events import Header
+from clusterkit.services.store.protocol.replica import ReplicaStatus
+from clusterkit.services.store.replication import replica_file
+from clusterkit.services.store.replication.replica_file import FILE, ReplicaFile
 
 PART, MAX_TERMS = 768, 10
 

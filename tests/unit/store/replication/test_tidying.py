@@ -5,11 +5,11 @@ from random import Random
 
 import pytest
 
-from clusterkit.store.protocol.entries import Change, StoreEntry, Term
-from clusterkit.store.protocol.events import Header
-from clusterkit.store.protocol.replica import Replica
-from clusterkit.store.replication import replica_file
-from clusterkit.store.replication.replica_file import ReplicaFile
+from clusterkit.services.store.protocol.entries import Change, StoreEntry, Term
+from clusterkit.services.store.protocol.events import Header
+from clusterkit.services.store.protocol.replica import Replica
+from clusterkit.services.store.replication import replica_file
+from clusterkit.services.store.replication.replica_file import ReplicaFile
 
 
 @pytest.mark.parametrize("min_waste", [0, 1 << 30])

@@ -4,10 +4,10 @@ import random
 
 import pytest
 
-from clusterkit.store.protocol.operations import KeyOperation
-from clusterkit.store.sql import assumptions
-from clusterkit.store.sql.assumptions import KEEP, Assumptions
-from clusterkit.store.sql.plan import (
+from clusterkit.services.store.protocol.operations import KeyOperation
+from clusterkit.services.store.sql import assumptions
+from clusterkit.services.store.sql.assumptions import KEEP, Assumptions
+from clusterkit.services.store.sql.plan import (
     ANY_VERSION,
     CHANGE_REGISTER,
     REGISTER,

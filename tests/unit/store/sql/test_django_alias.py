@@ -8,7 +8,7 @@ from urllib.parse import parse_qsl
 import pytest
 
 from clusterkit.errors import ConfigError
-from clusterkit.store.sql.url import parse_url
+from clusterkit.services.store.sql.url import parse_url
 
 ENTRY = {"ENGINE": "django.db.backends.postgresql", "NAME": "my shop/1", "USER": "a@b", "HOST": "db", "PORT": 5433}
 URL = "postgresql://app@db/shop"

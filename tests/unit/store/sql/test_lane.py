@@ -6,8 +6,8 @@ import pytest
 
 from clusterkit.errors import StoreError
 from clusterkit.runtime import Tasks
-from clusterkit.store.protocol.operations import KeyOperation
-from clusterkit.store.sql.lane import DatabaseLane
+from clusterkit.services.store.protocol.operations import KeyOperation
+from clusterkit.services.store.sql.lane import DatabaseLane
 
 
 @pytest.mark.parametrize(

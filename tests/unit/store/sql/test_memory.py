@@ -2,7 +2,7 @@
 
 from math import inf
 
-from clusterkit.store.sql.memory import WriteMemory
+from clusterkit.services.store.sql.memory import WriteMemory
 
 
 def memory_of(*stamps):

@@ -4,8 +4,8 @@ from math import inf
 
 import pytest
 
-from clusterkit.store.protocol.operations import CONFLICT, OK, STALE, KeyOperation
-from clusterkit.store.sql.plan import (
+from clusterkit.services.store.protocol.operations import CONFLICT, OK, STALE, KeyOperation
+from clusterkit.services.store.sql.plan import (
     ANY_VERSION,
     CHANGE_REGISTER,
     EXPIRE,

@@ -6,7 +6,7 @@ import pytest
 from psycopg import pq
 
 from clusterkit import ConfigError
-from clusterkit.store.sql.url import parse_url
+from clusterkit.services.store.sql.url import parse_url
 
 SERVICES = """\
 # the first value counts

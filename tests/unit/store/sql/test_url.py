@@ -10,7 +10,7 @@ import pytest
 import trustme
 
 from clusterkit import ConfigError, Node
-from clusterkit.store.sql.url import find_url, parse_url
+from clusterkit.services.store.sql.url import find_url, parse_url
 
 
 @pytest.mark.parametrize(

@@ -11,17 +11,17 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError, SystemCheckError
 from django.db import connections
 
+from clusterkit.base.contexts import contextmanager
+from clusterkit.base.text import one_line
 from clusterkit.contrib import django as back_ends
 from clusterkit.contrib.django.checks import problems_of_setting
 from clusterkit.contrib.django.discovery import FoundJobs, find_jobs
 from clusterkit.contrib.django.worker_node import NODE_OPTIONS, WorkerNode
-from clusterkit.core.contexts import contextmanager
-from clusterkit.core.text import one_line
 from clusterkit.errors import ClusterError, ConfigError
 from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.jobs.model.queues import DEFAULT, is_queue_name
-from clusterkit.settings.fields import read_file
-from clusterkit.settings.variables import entries_of_command
+from clusterkit.node.settings.fields import read_file
+from clusterkit.node.settings.variables import entries_of_command
 from clusterkit.sync.django_settings import project_settings
 from clusterkit.sync.reloading import Reloader, under_reloader
 from clusterkit.sync.worker import path_of, run_worker

@@ -1,1 +1,0 @@
-"""Streamed replies. Read `ends` first, then `reader` and `clusterkit.actors.running.stream_source`."""

@@ -1,0 +1,1 @@
+"""The decisions of a supervisor: `machine` and its `events`. `core.actors.supervisor_loop` carries them out."""

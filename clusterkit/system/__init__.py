@@ -1,4 +1,0 @@
-"""The process that the package runs in: forks, signals, logging, and the keeper of a worker.
-
-Each module stands alone. Start with `clusterkit.system.forks`, which says what a forked child may use.
-"""
