@@ -1,4 +1,5 @@
-"""Pure values and helpers: no asyncio, sockets, clock, randomness or logging.
+"""Helpers that know nothing of clusters.
 
-Each module stands alone. Read `identity` first, then `checks` and `redaction`, whose rules the other folders follow.
+The modules of this folder are pure: no asyncio, sockets, clock, randomness or logging. Read `identity` first, then
+`checks` and `redaction`, whose rules the other layers follow. The subfolders deal with the interpreter and the process.
 """

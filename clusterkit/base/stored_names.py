@@ -2,7 +2,7 @@
 
 Failures, tagged values, the pickles in Django's cache and the checksums of annotations contain the module of a class.
 To move a public class, an exception or a ``@message`` class, add a row with both flags. Then these names and checksums
-stay the same, which tests/unit/core/test_stored_names.py checks. Only a new pickle has the present name, because it
+stay the same, which tests/unit/base/test_stored_names.py checks. Only a new pickle has the present name, because it
 must name an importable module. Every stored name is read, so no row is ever removed.
 """
 
@@ -23,15 +23,43 @@ class StoredName(NamedTuple):
     """Whether checksums are computed with the stored name."""
 
 
+# No row has the stored name `clusterkit.core`, because that is the beginning of other modules today.
+_MOVED = {
+    "actors": "core.actors",
+    "admin": "node.admin",
+    "cache": "services.cache",
+    "client": "node.client",
+    "core.event_queue": "base.event_queue",
+    "core.foreign_errors": "base.foreign_errors",
+    "core.identity": "base.identity",
+    "core.redaction": "base.redaction",
+    "disk": "core.disk",
+    "gossip": "core.gossip",
+    "kernel": "core.kernel",
+    "keyed": "services.keyed",
+    "locks": "services.locks",
+    "processes": "core.processes",
+    "registry": "services.registry",
+    "settings": "node.settings",
+    "shards": "services.shards",
+    "store": "services.store",
+    "store.client": "services.store.routing",
+    "topics": "services.topics",
+    "transport": "core.transport",
+    "values": "core.values",
+    "wire": "core.wire",
+}
+
 STORED_NAMES = (
     StoredName("clusterkit.jobs.control", "clusterkit.jobs.declaring.control", in_values=True),
     StoredName("clusterkit.jobs.family", "clusterkit.jobs.storage.family"),
     StoredName("clusterkit.jobs.forked.processes.ProcessDied", "clusterkit.errors.ProcessDied", in_checksums=True),
     StoredName("clusterkit.jobs.info", "clusterkit.jobs.model.info"),
     StoredName("clusterkit.jobs.processes.ProcessDied", "clusterkit.errors.ProcessDied", in_values=True),
-    StoredName("clusterkit.wire.field_checks", "clusterkit.values.field_checks", in_values=True),
-    StoredName("clusterkit.wire.payload", "clusterkit.values.payload", in_values=True),
-    StoredName("clusterkit.wire.payload.PayloadError", "clusterkit.values.opening.PayloadError", in_values=True),
+    StoredName("clusterkit.wire.field_checks", "clusterkit.core.values.field_checks", in_values=True),
+    StoredName("clusterkit.wire.payload", "clusterkit.core.values.payload", in_values=True),
+    StoredName("clusterkit.wire.payload.PayloadError", "clusterkit.core.values.opening.PayloadError", in_values=True),
+    *(StoredName(f"clusterkit.{stored}", f"clusterkit.{present}", True, True) for stored, present in _MOVED.items()),
 )
 
 

@@ -51,7 +51,7 @@ def request(
     environment: Mapping[str, str],
     streams: tuple[int, int, int],
     directory: str | None = None,
-    modules: Sequence[str] = ("clusterkit.node",),
+    modules: Sequence[str] = ("clusterkit.node.node",),
 ) -> int:
     """Start a program, and return a pipe from which `read_number` reads its pid, and later its wait status.
 

@@ -60,7 +60,7 @@ def _section(folder: str, names: list[tuple[str, str]]) -> str:
         path, _ = DOCUMENTED_AT.get(name, (f"{module}.{name}", ""))
         rows[name] = _row(shown, path)
     for place in RETURNED.get(folder, {}):
-        path = f"clusterkit.{folder}.{place}"
+        path = f"clusterkit.{place}"
         rows[path.rpartition(".")[2]] = _row(shown_name(path), path, " (no import)")
     first = [rows.pop(name) for name in FIRST.get(folder, "").split()]
 

@@ -26,11 +26,11 @@ _LAZY_IMPORTS = (
 def _modules(program: str) -> list[str]:
     """Return the modules that the fork server imports before it forks."""
     if program != "clusterkit":
-        return ["clusterkit.node"]
+        return ["clusterkit.node.node"]
     from clusterkit.cli.table import TABLE  # noqa: PLC0415 - most tests that import this module need none of it
 
     return [
-        "clusterkit.node",
+        "clusterkit.node.node",
         *{f"clusterkit.cli.{line.where.partition(':')[0]}": 0 for line in TABLE.values()},
         *_LAZY_IMPORTS,
     ]

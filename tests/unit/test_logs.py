@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-import clusterkit.node
+import clusterkit.node.node
 from clusterkit.base.system.logs import LOGGERS, MULTILINE
 from clusterkit.cli.run.node import _OneLine, say
 

@@ -12,7 +12,16 @@ from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.main import run
 from clusterkit.cli.table import TABLE, Line, load
 
-HEAVY = ("asyncio", "clusterkit.node", "clusterkit.runtime", "rich", "prompt_toolkit", "starlette", "uvicorn", "ssl")
+HEAVY = (
+    "asyncio",
+    "clusterkit.node.node",
+    "clusterkit.runtime",
+    "rich",
+    "prompt_toolkit",
+    "starlette",
+    "uvicorn",
+    "ssl",
+)
 RING_COMMANDS = "inspect nodes get has weight weights ping join meet leave insert minsert update remove mremove"
 
 

@@ -1,1 +1,1 @@
-"""The side of a node that uses the ring's store: routing, batching, listings and watches."""
+"""How a node's requests reach the replicas of the ring's store: routing, batching, listings and watches."""
