@@ -78,7 +78,8 @@ async def deploy(stack: AsyncExitStack, name: str, tree: Path, setup: Setup, pos
         queue, url = OURS, postgres.new_database(await reach(postgres.port), "?sslmode=disable")
     else:
         queue, url = OURS, f"sqlite:///{folder}/shop.db"
-    is_too_old = setup.options == DISPOSABLE and not (tree / "clusterkit/services/store/disposable").is_dir()
+    places = (tree / "clusterkit" / layer / "store/disposable" for layer in ("services", ""))
+    is_too_old = setup.options == DISPOSABLE and not any(map(Path.is_dir, places))
     await site.start((queue, url, UNSYNCED if is_too_old else setup.options), setup.web_workers, tree, environment)
     return site
 

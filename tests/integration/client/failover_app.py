@@ -6,9 +6,9 @@ from pathlib import Path
 
 import clusterkit.sync
 from clusterkit import Conflict, Node, connect
-from clusterkit.core.transport.tcp import TcpNetwork
 from clusterkit.portal import Portal, PortalClient
 from clusterkit.testing.child import report
+from tests.support.any_release import internal
 
 KEYS = 4  # of each kind, for each way in
 
@@ -18,7 +18,9 @@ async def member(settings):
     async with Node(f"{settings['name']}@{settings['host']}:7022", **settings["storage"]) as node:
         await node.ring.join("shop", seeds=settings["seeds"])
         # The previous release runs this too, and has no tls=False.
-        async with Portal(node.store("s"), f"{settings['host']}:7777", network=TcpNetwork()):
+        async with Portal(
+            node.store("s"), f"{settings['host']}:7777", network=internal("core.transport.tcp").TcpNetwork()
+        ):
             report(source=clusterkit.__file__)
             await stop.wait()
 

@@ -11,7 +11,7 @@ READER = """
 import json, sys
 from pathlib import Path
 from clusterkit.jobs.running.step_failures import Packer, unpack_failure
-from clusterkit.core.kernel.exceptions import pack_exception, unpack_exception
+from clusterkit.kernel.exceptions import pack_exception, unpack_exception
 from tests.unit.values.error_samples import VALUES, declined
 
 def shown(error):

@@ -23,9 +23,9 @@ from pathlib import Path
 from typing import Any
 import msgpack, numpy
 from clusterkit.jobs.running.step_results import Expected, unpack_by_class
-from clusterkit.core.values.canonical import canonical
-from clusterkit.core.values.payload import decode, encode
-from clusterkit.core.values.signatures import UNTYPED
+from clusterkit.values.canonical import canonical
+from clusterkit.values.payload import decode, encode
+from clusterkit.values.signatures import UNTYPED
 from tests.unit.values.moment_samples import MOMENTS, REPEATED, TIMES, codec, places
 
 given = json.loads(Path(sys.argv[1]).read_text())

@@ -8,8 +8,7 @@ from zoneinfo import ZoneInfo
 from pydantic import AwareDatetime, BaseModel
 
 from clusterkit import message
-from clusterkit.core.values.annotations import codec_of
-from clusterkit.core.values.signatures import LazyCodec
+from tests.support.any_release import internal
 
 BERLIN = ZoneInfo("Europe/Berlin")
 NEW_YEAR = datetime(2027, 1, 1, 0, 30, tzinfo=BERLIN)
@@ -64,7 +63,9 @@ def places(moment):
 
 
 def codec(annotation):
-    return LazyCodec(lambda: codec_of(annotation))
+    return internal("core.values.signatures").LazyCodec(
+        lambda: internal("core.values.annotations").codec_of(annotation)
+    )
 
 
 def exactly(moment):
