@@ -22,7 +22,7 @@ if file.exists():
     assert values.unpack(bytes.fromhex(in_cache)) == cached
     assert unpack_by_class(annotation, bytes.fromhex(in_step)) == node
 annotation, in_step = pack_by_class(node)
-file.write_text(json.dumps([values.pack(cached).hex(), annotation, in_step.hex()]))
+file.write_text(json.dumps([values.pack(cached, None).hex(), annotation, in_step.hex()]))
 """
 
 
