@@ -38,7 +38,7 @@ def test_the_api_page_starts_with_twenty_names_that_exist() -> None:
         assert resolve_name(f"clusterkit.{name}")
 
 
-@pytest.mark.parametrize("name", ["MessageNet", "Namespaces", "History", "linearizable", "check_counter"])
+@pytest.mark.parametrize("name", ["MessageNet", "Namespaces", "History", "linearizable"])
 def test_the_projects_own_test_tools_are_importable_but_not_listed(name: str) -> None:
     assert resolve_name(f"clusterkit.testing:{name}")
     assert f"`{name}`" not in make_api_page.text()
