@@ -3,7 +3,8 @@
 Failures, tagged values, the pickles in Django's cache and the checksums of annotations contain the module of a class.
 To move a public class, an exception or a ``@message`` class, add a row with both flags. Then these names and checksums
 stay the same, which tests/unit/base/test_stored_names.py checks. A new pickle must name something that can be
-imported, so it has a class's public name, or else its present one. Every stored name is read, so no row is ever removed.
+imported, so it has a class's public name, or else its present one. Every stored name is read, so no row is ever
+removed.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Only clusterkit/introspection reads frames, bytecode or the heap, or uses a private name of the standard library."""
+"""Only base/introspection reads frames, bytecode or the heap, or uses a private name of the standard library."""
 
 import ast
 import re
@@ -48,7 +48,7 @@ def test_no_other_folder_has_such_code():
         if path.parent.name != "introspection"
         for line in fragile_lines(path.read_text(encoding="utf-8"))
     ]
-    assert not found, f"move these behind a function in clusterkit/introspection: {found}"
+    assert not found, f"move these behind a function in clusterkit/base/introspection: {found}"
 
 
 @pytest.mark.parametrize(

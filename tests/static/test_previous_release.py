@@ -1,4 +1,4 @@
-"""All code that exists only for the previous release can be found from the list in `clusterkit.base.previous_release`."""
+"""All code that exists only for the previous release is found from the list in `clusterkit.base.previous_release`."""
 
 import re
 from pathlib import Path

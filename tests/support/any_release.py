@@ -1,4 +1,4 @@
-"""For test programs that earlier releases run too. Up to 0.12.0, the folders of the package had no layer around them."""
+"""For test programs that earlier releases run too. Up to 0.12.0, the package's folders were not in layers."""
 
 from importlib import import_module
 

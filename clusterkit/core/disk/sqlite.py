@@ -1,9 +1,9 @@
 """The one way to open a SQLite file: durability settings, header checks, error messages and behaviour after a fork.
 
-A `FileKind` describes one kind of file, and a `SqliteFile` is an open file of that kind. A file is either *shared* by the
-processes of a machine, which take turns through `clusterkit.core.disk.writers`, or *exclusive* to one connection, which holds
-the lock of `clusterkit.core.disk.exclusive`. A shared file is closed for the moment of each fork, so that the child can
-open it too; `clusterkit.core.disk.inherited` says why.
+A `FileKind` describes one kind of file, and a `SqliteFile` is an open file of that kind. A file is either *shared* by
+the processes of a machine, which take turns through `clusterkit.core.disk.writers`, or *exclusive* to one connection,
+which holds the lock of `clusterkit.core.disk.exclusive`. A shared file is closed for the moment of each fork, so that
+the child can open it too; `clusterkit.core.disk.inherited` says why.
 
 All functions block. Any thread may use a file, but only one at a time.
 """

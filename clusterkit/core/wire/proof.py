@@ -14,8 +14,8 @@ An initiator begins its nonce with `MARK` and its release. The responder then en
 release, so a caller without the cookie does not learn it. A release is two bytes: its major and its minor number.
 
 ``boot`` is the sender's incarnation. Keys are derived from the cookie with HKDF (RFC 5869), and depend on both nonces
-and all earlier messages. See docs/contributing/wire.md, "Handshake". `clusterkit.core.wire.handshake` defines the order of the
-messages, and `clusterkit.core.wire.admission` the rules by which a listener accepts a caller.
+and all earlier messages. See docs/contributing/wire.md, "Handshake". `clusterkit.core.wire.handshake` defines the order
+of the messages, and `clusterkit.core.wire.admission` the rules by which a listener accepts a caller.
 """
 
 import hashlib

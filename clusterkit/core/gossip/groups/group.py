@@ -1,8 +1,9 @@
 """Nodes that know only the name of their group: ``Node("chat")``.
 
 Such a node takes a free port and a free name (chat-1, chat-2, ...). It finds the other nodes on this machine through
-the files of `clusterkit.core.disk.local_group`, and others through seeds or a database. If there may be several machines, its
-name includes the machine's name, and one node of each machine listens on port 7022, so a seed needs no port.
+the files of `clusterkit.core.disk.local_group`, and others through seeds or a database. If there may be several
+machines, its name includes the machine's name, and one node of each machine listens on port 7022, so a seed needs no
+port.
 """
 
 import os
@@ -33,7 +34,7 @@ __all__ = ["FIRST_PORT", "FORGET_AFTER", "Group", "Records", "node_name", "with_
 
 
 class Records(Protocol):
-    """The records of the members in a database: `clusterkit.services.store.sql.roster.Roster`, which this layer cannot import."""
+    """The records of the members in a database: `services.store.sql.roster.Roster`, which this layer cannot import."""
 
     async def claim(self, ring: str, names: Iterable[str], slot: str) -> str:
         """Reserve and return the first of ``names`` that no other node of ``ring`` uses."""

@@ -1,4 +1,4 @@
-"""Keeps a test, a second checkout or a staging site from joining the real group on its machine (`clusterkit.core.disk.sites`)."""
+"""Keeps a test, a second checkout or a staging site out of the real group on its machine (`core.disk.sites`)."""
 
 import asyncio
 import logging

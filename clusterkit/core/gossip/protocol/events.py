@@ -4,10 +4,10 @@ from collections.abc import Container
 from dataclasses import dataclass
 
 from clusterkit.base.identity import NodeId
-from clusterkit.core.gossip.liveness.events import LinkLost as LinkLost  # noqa: PLC0414 - the failure detector's too
-from clusterkit.core.gossip.liveness.events import LinkOpened as LinkOpened  # noqa: PLC0414 - the failure detector's too
-from clusterkit.core.gossip.liveness.events import SignOfLife as SignOfLife  # noqa: PLC0414 - the failure detector's too
-from clusterkit.core.gossip.liveness.events import Tick as Tick  # noqa: PLC0414 - the failure detector's too
+from clusterkit.core.gossip.liveness.events import LinkLost as LinkLost  # noqa: PLC0414 - the detector's too
+from clusterkit.core.gossip.liveness.events import LinkOpened as LinkOpened  # noqa: PLC0414 - the detector's too
+from clusterkit.core.gossip.liveness.events import SignOfLife as SignOfLife  # noqa: PLC0414 - the detector's too
+from clusterkit.core.gossip.liveness.events import Tick as Tick  # noqa: PLC0414 - the detector's too
 from clusterkit.core.gossip.members import MemberEvent
 from clusterkit.core.gossip.protocol.messages import RingMessage
 from clusterkit.core.gossip.replication.frames import Full, MembershipVerdict

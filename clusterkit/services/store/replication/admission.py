@@ -1,7 +1,7 @@
 """Decides from the ring entries which members this one works with. The others are left out of its view, and are not answered.
 
-A member is left out if its file contradicts a mark (`clusterkit.services.store.protocol.lineage`), if another member has a better
-claim to its replica id, or if its store may not be merged with this member's
+A member is left out if its file contradicts a mark (`clusterkit.services.store.protocol.lineage`), if another member
+has a better claim to its replica id, or if its store may not be merged with this member's
 (`clusterkit.services.store.protocol.foreign`).
 """
 

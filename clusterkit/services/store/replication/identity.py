@@ -1,8 +1,8 @@
 """Exchanges marks with other members, and gives up this member's replica id if it belongs to another file.
 
-`clusterkit.services.store.protocol.lineage` explains marks. Two members compare them when they meet, after a file has changed, and when one
-of them closes. Only the holder of a file decides that it is a clone or was rolled back, and only from a mark that the file does
-not contain, or from the reply of another member that has the same id open.
+`clusterkit.services.store.protocol.lineage` explains marks. Two members compare them when they meet, after a file has
+changed, and when one of them closes. Only the holder of a file decides that it is a clone or was rolled back, and only
+from a mark that the file does not contain, or from the reply of another member that has the same id open.
 
 A member sends its mark to its fellow voters, and to others until there are eight. They keep it on disk, and pass it on
 to voters that they meet. Requests also carry the sender's mark of the receiver, which may have restarted since the

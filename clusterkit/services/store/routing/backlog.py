@@ -1,8 +1,8 @@
 """The unread updates of a watcher: first the current values, then `Synced`, then each change. This module is pure.
 
-It follows the rules of `clusterkit.services.store.changes`. The initial state arrives in pages, and a page is fetched when the reader
-has consumed the previous one. If even the latest values of the changed keys take too much memory, they are dropped, and
-the whole state is sent again after `Resynced`.
+It follows the rules of `clusterkit.services.store.changes`. The initial state arrives in pages, and a page is fetched
+when the reader has consumed the previous one. If even the latest values of the changed keys take too much memory, they
+are dropped, and the whole state is sent again after `Resynced`.
 """
 
 from collections import deque

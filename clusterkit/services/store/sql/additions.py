@@ -1,8 +1,8 @@
 """Increments that PostgreSQL computes under its write lock, so that they take one round trip and never conflict.
 
-To every other member, a `clusterkit.services.store.counters.Addition` looks like a put. The id under which the database records it is
-its request followed by the former value. So a repeated addition finds its result for as long as writes are remembered.
-An addition is withdrawn by recording its request followed by `WITHDRAWN`.
+To every other member, a `clusterkit.services.store.counters.Addition` looks like a put. The id under which the database
+records it is its request followed by the former value. So a repeated addition finds its result for as long as writes
+are remembered. An addition is withdrawn by recording its request followed by `WITHDRAWN`.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,4 +1,4 @@
-"""A position in the change log, for `clusterkit.services.store.sql.feed` and for those who store how far they have read. Pure."""
+"""A position in the change log, for `services.store.sql.feed` and for those who store how far they have read. Pure."""
 
 from typing import NamedTuple
 

@@ -12,7 +12,8 @@ until it is free again.
 Reading a few keys from the page cache is several times faster than switching to a thread, so the event loop does that
 itself. After slow reads, which needed the disk or had large values, the threads take over for a while.
 
-All connections are closed before a fork (see `clusterkit.core.disk.inherited`), and threads open them again when they are needed.
+All connections are closed before a fork (see `clusterkit.core.disk.inherited`), and threads open them again when they
+are needed.
 """
 
 import asyncio

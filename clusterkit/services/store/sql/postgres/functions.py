@@ -145,7 +145,8 @@ COMMIT = "SELECT clusterkit_commit($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)
 ADD = "SELECT clusterkit_add($1, $2, $3, $4, $5, $6, $7, $8)"
 
 # The arguments are those of `COMMIT`, but $2 has the keys to read if the commit is refused. Then it answers as
-# `clusterkit.services.store.sql.dialect.LOAD` does, and otherwise with no row. "+ 0" keeps `min` from using the index of expiry times.
+# `clusterkit.services.store.sql.dialect.LOAD` does, and otherwise with no row. "+ 0" keeps `min` from using the index
+# of expiry times.
 COMMIT_ASSUMED = """
     WITH attempt (is_committed) AS MATERIALIZED (SELECT clusterkit_commit(
         $1, coalesce((SELECT min(expires + 0) FROM clusterkit_entry WHERE key = ANY($3)), 'infinity'), $3, $4, $5, $6, $7,
