@@ -202,6 +202,8 @@ def test_a_write_leaves_no_temporary_file(environ: dict[str, str]) -> None:
         ('[contexts.""]', "context '' must be a table"),
         ('current = "b"\n[contexts.a]', "the current context 'b' is not among"),
         ("current = 1", "the current context 1 is not among"),
+        ('current = ["a"]\n[contexts.a]', "is not among the contexts"),
+        ("[current]\n[contexts.a]", "the current context {} is not among"),
         ('[contexts.a]\ncookie = "0123456789abcdef"', "context 'a' has a cookie: write that to a file of mode 0600"),
         ("[contexts.a]\nprot = 1", "context 'a' has an unknown key 'prot'; the keys are host, port"),
         ("[contexts.a]\nport = 0", "context 'a' has port 0"),
