@@ -30,7 +30,7 @@ def test_keys_that_may_be_absent_are_checked_for(tmp_path):
     decided_by_request = {name for name, kind in TYPES.items() if not kind.__total__}
     (mistake := tmp_path / "mistake.py").write_text(MISTAKE)
 
-    readers = "clusterkit/admin", "clusterkit/cli", "clusterkit/dashboard", mistake
+    readers = "clusterkit/node/admin", "clusterkit/cli", "clusterkit/dashboard", mistake
     printed = run("pyright", "--outputjson", "--pythonpath", sys.executable, *readers)
     unchecked = [
         (error["file"], found[1])
