@@ -10,7 +10,7 @@ from importlib.util import find_spec
 from typing import Any, TypeGuard
 
 from clusterkit.base.module_names import find_module, shared_name
-from clusterkit.base.stored_names import present_module, stored_module
+from clusterkit.base.stored_names import as_present, present_module, stored_module
 
 
 def home_of(kind: type, separator: str = ".") -> str:
@@ -102,7 +102,7 @@ def all_classes(root: type = object) -> list[type]:
 
 def is_unimported(module: str) -> bool:
     """Return whether a module exists, but has not been imported. Neither it nor its packages are imported for this."""
-    if find_module(module) is not None:
+    if find_module(module := as_present(module)) is not None:
         return False
     name, *inner = module.split(".")
     try:

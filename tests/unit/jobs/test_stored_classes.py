@@ -1,6 +1,7 @@
 """The arguments, results and steps of jobs whose classes have moved, or are not imported yet."""
 
 import sys
+from dataclasses import dataclass
 from importlib import import_module, invalidate_caches
 from types import ModuleType
 
@@ -128,3 +129,17 @@ def test_a_stored_model_may_have_a_field_that_its_class_has_lost(module_named):
 def test_a_defaultdict_that_a_step_has_stored_without_an_annotation_is_read():
     step = STEP._replace(annotation="=collections:defaultdict", result=b"\x81\xa1k\x91\x01")
     assert Results(unannotated).unpack(step.result, step) == {"k": [1]}
+
+
+@dataclass
+class CacheStats:
+    """A program's class with the name of one of ours."""
+
+    hits: int
+
+
+def test_our_moved_class_that_is_not_imported_yet_is_not_mistaken_for_a_class_of_the_program(monkeypatch):
+    monkeypatch.delitem(sys.modules, "clusterkit.services.cache.results", raising=False)
+    step = Results(unannotated).pack(CacheStats(1), STEP)._replace(annotation="=clusterkit.cache.results:CacheStats")
+    with pytest.raises(FailJob, match=r"import clusterkit\.services\.cache\.results "):
+        Results(unannotated).unpack(step.result, step)
