@@ -167,7 +167,7 @@ def hold(node: Node, rows: Sequence[Row]) -> None:
     for feature, name in {(row.feature, row.value) for row in rows}:
         if feature == "keyed_append":
             node.actors(log_class(name), name=name)
-        elif feature in ("shard_write", "shard_read"):
+        elif feature in ("shard_write", "shard_read") and hasattr(node, "shards"):  # an older tree fails only these
             node.shards(shard_class(name), f"shards-{name}")
     if jobs := {echo_job(row.value) for row in rows if row.feature == "job"}:
         node.jobs.work(*jobs)

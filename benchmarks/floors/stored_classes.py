@@ -5,7 +5,7 @@ from typing import Any, get_args
 
 from benchmarks.floors.peers import TIMEOUT
 from benchmarks.floors.values import VALUES, value_of
-from clusterkit import GenServer, Shard, call, job
+from clusterkit import GenServer, call, job
 
 
 @cache
@@ -35,6 +35,8 @@ def log_class(name: str) -> Any:
 @cache
 def shard_class(name: str) -> Any:
     """Return a class of shards. A row has a serial number beside the value, because an unchanged row is not written."""
+    from clusterkit import Shard  # noqa: PLC0415 - the tree of ``--against`` may have no shards
+
     hint: Any = VALUES[name].hint
 
     class Table(Shard[tuple[int, hint]]):
