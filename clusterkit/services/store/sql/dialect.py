@@ -85,7 +85,7 @@ class Dialect(Protocol):
 
     @property
     def identity(self) -> str:
-        """A text that is equal for the members that use the same database; see `services.store.sql.identity`."""
+        """A text that is equal for the members that use the same database; see `lasting_part`."""
 
     async def query(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]]:
         """Run a statement that only reads, on one snapshot that has every acknowledged commit."""
