@@ -11,7 +11,6 @@ from contextlib import suppress
 from functools import reduce
 from traceback import format_exception
 
-from clusterkit.base.stored_names import present_module
 from clusterkit.contrib.celery.retrying import Retry
 from clusterkit.contrib.celery.values import tag, untag
 from clusterkit.errors import JobFailed
@@ -69,7 +68,7 @@ def original_of(failure: JobFailed) -> Exception:
     if note.startswith(_PREFIX):
         with suppress(Exception):  # its module is not imported, or its class takes other arguments
             module, name, arguments = note.removeprefix(_PREFIX).split(" ", 2)
-            kind = reduce(getattr, name.split("."), sys.modules[present_module(module, name)])
+            kind = reduce(getattr, name.split("."), sys.modules[module])
             is_own_note = failure.error.partition(":")[0] in (name, Retry.__name__)
             if isinstance(kind, type) and issubclass(kind, Exception) and is_own_note:
                 error: Exception = kind(*map(untag, json.loads(arguments)))

@@ -73,8 +73,12 @@ async def test_every_counter_of_a_node_is_explained() -> None:
 def test_every_folder_of_the_package_is_in_the_table_of_layers() -> None:
     page = (ROOT / "docs/contributing/architecture.md").read_text(encoding="utf-8")
     layers = page.partition("## Layers")[2].partition("\n## ")[0]
-    folders = {path.parent.name for path in (ROOT / "clusterkit").glob("*/__init__.py")}
-    assert folders == set(re.findall(r"`(\w+)/`", re.sub(r"(?m)^(\| [^|]+\|).*", r"\1", layers)))
+    package = ROOT / "clusterkit"
+    files = [
+        path for layer in ("", "base", "core", "services", "node") for path in (package / layer).glob("*/__init__.py")
+    ]
+    folders = {path.parent.relative_to(package).as_posix() for path in files} - {"core", "services"}
+    assert folders == set(re.findall(r"`([\w/]+)/`", re.sub(r"(?m)^(\| [^|]+\|).*", r"\1", layers)))
 
 
 def test_every_file_that_the_page_on_architecture_names_exists() -> None:

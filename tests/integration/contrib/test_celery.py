@@ -490,7 +490,7 @@ def test_the_adapter_imports_only_public_names_and_not_celery():
                 names = [alias.name for alias in statement.names]
                 for module in [statement.module] if isinstance(statement, ast.ImportFrom) else names:
                     if module in [
-                        f"clusterkit.{package}" for package in ("errors", "jobs", "sync", "values.codecs.objects")
+                        f"clusterkit.{package}" for package in ("errors", "jobs", "sync", "core.values.codecs.objects")
                     ]:
                         assert {*names} <= {*clusterkit.__all__, *sync.__all__, "RunningJob"}
                     elif not module.startswith(celery.__name__):

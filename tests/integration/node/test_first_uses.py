@@ -38,7 +38,7 @@ sys.meta_path.insert(0, Watcher())
 _import_postgres()
 _open_etcd(Config(etcd="http://127.0.0.1:1"))  # does not connect
 asyncio.run(main())
-for name in "client.gateway", "jobs.member", "locks.etcd", "store.sql.postgres.dialect":
+for name in "node.client.gateway", "jobs.member", "services.locks.etcd", "services.store.sql.postgres.dialect":
     assert delays_forks[name], name
 """
 

@@ -28,14 +28,18 @@ def guard_no_ticket(plan, key, guard=Plan._guard, **options):
         guard(plan, key, **options)
 
 
-NEEDS_TICKET = "store.protocol.tickets.needs_ticket"
+NEEDS_TICKET = "services.store.protocol.tickets.needs_ticket"
 FAULTS = {  # what is replaced, by what, and where it shows
     "a delete gets no ticket": (NEEDS_TICKET, needs_ticket_unless(("delete", None)), ("ring", "portal")),
     "a put gets no ticket": (NEEDS_TICKET, needs_ticket_unless(("put", None)), ("sqlite", "portal")),
-    "an old claim still counts": ("store.protocol.tickets._missing_version", lambda _: "", ("ring", "client")),
-    "a commit does not guard its ticket": ("store.sql.plan.Plan._guard", guard_no_ticket, ("sqlite", "portal")),
-    "a database ignores the flag": ("client.operations.RepeatedWrite", tickets.SharedWrite, ("sqlite", "client")),
-    "a Portal claims again itself": ("store.store.RelayedId", int, ("sqlite", "portal")),
+    "an old claim still counts": ("services.store.protocol.tickets._missing_version", lambda _: "", ("ring", "client")),
+    "a commit does not guard its ticket": (
+        "services.store.sql.plan.Plan._guard",
+        guard_no_ticket,
+        ("sqlite", "portal"),
+    ),
+    "a database ignores the flag": ("node.client.operations.RepeatedWrite", tickets.SharedWrite, ("sqlite", "client")),
+    "a Portal claims again itself": ("services.store.store.RelayedId", int, ("sqlite", "portal")),
     "a client ignores what was forgotten": (
         "portal.repeats.waking_clock",
         lambda: lambda: float("-inf"),
@@ -106,17 +110,17 @@ def refusing(operations, request=Connector.request):
 
 
 DIRECT, SECOND, BALANCER = message_law.ENTRANCES
-CONNECTION, CONNECTOR = "client.connection.ClientConnection", "client.connector.Connector"
+CONNECTION, CONNECTOR = "node.client.connection.ClientConnection", "node.client.connector.Connector"
 MESSAGE_FAULTS = {  # the rule that it breaks, an entrance and a first seed to try, what is replaced, and by what
     # This shows only if the member wakes before its client closes the connection, which cancels the requests too.
     "requests never expire": ("order of actors", DIRECT, 59, f"{CONNECTION}._end_of", lambda *_: None),
-    "new messages do not wait": ("order of actors", DIRECT, 0, "client.connector.ORDERED", ()),
-    "links are not carried": ("order of actors", DIRECT, 0, "transport.detour.Detour.casts", lambda _: set()),
-    "topics are not carried": ("order of topics", DIRECT, 0, "topics.outbox.TopicOutbox.last", None),
-    "recalled casts are dropped": ("no loss", DIRECT, 0, "client.carrier.Carrier._cast_again", drop),
-    "a subscriber takes repeats": ("once", DIRECT, 2, "client.topics._Subscriber._is_repeat", lambda *_: False),
+    "new messages do not wait": ("order of actors", DIRECT, 0, "node.client.connector.ORDERED", ()),
+    "links are not carried": ("order of actors", DIRECT, 0, "core.transport.detour.Detour.casts", lambda _: set()),
+    "topics are not carried": ("order of topics", DIRECT, 0, "services.topics.outbox.TopicOutbox.last", None),
+    "recalled casts are dropped": ("no loss", DIRECT, 0, "node.client.carrier.Carrier._cast_again", drop),
+    "a subscriber takes repeats": ("once", DIRECT, 2, "node.client.topics._Subscriber._is_repeat", lambda *_: False),
     "locks stay with the member": ("lock kept", DIRECT, 0, f"{CONNECTOR}.quickest", stay),
-    "a client never stays": ("order of actors", DIRECT, 3, "client.operations.should_stay", refuse),
+    "a client never stays": ("order of actors", DIRECT, 3, "node.client.operations.should_stay", refuse),
     "a member is its address": ("lock kept", SECOND, 50, f"{CONNECTOR}._connect", identify_by_address),
     "a handover dials the seed": ("order of actors", BALANCER, 25, f"{CONNECTION}.open_again", dial_the_same_address),
     "no cast is accepted": ("messages in calm", DIRECT, 1, f"{CONNECTOR}.request", refusing({"key.cast"})),

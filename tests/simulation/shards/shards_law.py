@@ -253,13 +253,13 @@ class Trial:
 def scaled_down(setting: Setting) -> Iterator[None]:
     """Use only some partitions, and small batches if the setting has them."""
     values = {
-        "store.client.places.PARTITIONS": setting.slots,
-        "store.partitions.slot_of": lambda key: slot_of(key) % setting.slots,  # which divides `PARTITIONS`
-        "shards.handle.PARTITIONS": setting.slots,
+        "services.store.routing.places.PARTITIONS": setting.slots,
+        "services.store.partitions.slot_of": lambda key: slot_of(key) % setting.slots,  # which divides `PARTITIONS`
+        "services.shards.handle.PARTITIONS": setting.slots,
     }
     if setting.batch_keys:
-        values["store.partitions._BATCH_SIZE"] = setting.batch_keys * partitions._PER_KEY
-        values["store.client.pages.PAGE_KEYS"] = setting.batch_keys
+        values["services.store.partitions._BATCH_SIZE"] = setting.batch_keys * partitions._PER_KEY
+        values["services.store.routing.pages.PAGE_KEYS"] = setting.batch_keys
     with ExitStack() as stack:
         for target, value in values.items():
             stack.enter_context(patch(f"clusterkit.{target}", value))

@@ -203,7 +203,7 @@ def test_errors_say_whether_the_write_may_have_happened(node, path, monkeypatch)
     assert (unknown.value.executed, refused.value.executed) == ("maybe", "no")
 
 
-@pytest.mark.parametrize("place", ["sync.direct.pack_updated", "store.sql.sqlite._select"])
+@pytest.mark.parametrize("place", ["sync.direct.pack_updated", "services.store.sql.sqlite._select"])
 @pytest.mark.parametrize("error", [KeyboardInterrupt, TimeoutError])
 def test_an_interrupt_reaches_the_caller_and_releases_every_lock(node, path, monkeypatch, place, error):
     def interrupt(*_, **__):
