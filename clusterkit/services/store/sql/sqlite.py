@@ -366,7 +366,6 @@ class SqliteDialect:
             finally:
                 self._stalled_at = inf
                 self._lock.release()
-            self._close()  # `aclose` may have given up waiting for this thread
             raise Unavailable("it is closed")
 
         def overtake() -> T:
@@ -457,12 +456,12 @@ class SqliteDialect:
     # -- closing
 
     async def aclose(self) -> None:
-        """Close the database. If the writer is waiting for a suspended process, it closes the file after that wait."""
+        """Close the database. If the writer is busy, or waits for a suspended process, it closes the file afterwards."""
         with self._guard:
             self._is_closed = True
         try:
             with suppress(TimeoutError):
-                await until(now() + _CLOSE, self._writer.run(self._close))
+                await until(now() + _CLOSE, self._writer.run(self._close, always=True))
         finally:
             self._writer.close()
             self._readers.close()

@@ -6,6 +6,7 @@ import shutil
 import signal
 import sqlite3
 import sys
+import threading
 from asyncio.subprocess import PIPE
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
@@ -15,6 +16,7 @@ import pytest
 from clusterkit import Fence, Node, NoQuorum, StaleToken, StateError, StoreError
 from clusterkit.runtime import Threads
 from clusterkit.services.locks.one_machine import OneMachine
+from clusterkit.services.store.sql.sqlite import SqliteDialect
 from tests.support import forked
 from tests.support.nodes import QUICK
 
@@ -227,3 +229,17 @@ async def check_sample(node):
 async def test_schema_version_1_opens(sqlite):
     shutil.copy(SAMPLE, sqlite.path)
     await check_sample(*await sqlite.start())
+
+
+async def test_a_close_that_gives_up_on_a_slow_write_still_closes_the_file_after_it(tmp_path, monkeypatch):
+    monkeypatch.setattr("clusterkit.services.store.sql.sqlite._CLOSE", 0.01)
+    dialect = await SqliteDialect.open(tmp_path / "shop.db", 60)
+    has_begun, may_end = threading.Event(), threading.Event()
+    writing = asyncio.create_task(dialect.write(lambda _: (has_begun.set(), may_end.wait(60))))
+    await asyncio.to_thread(has_begun.wait, 60)
+
+    await dialect.aclose()
+    may_end.set()
+    await writing
+    await dialect._writer.run(lambda: None)  # follows the close in the thread's queue
+    assert not dialect._connections
