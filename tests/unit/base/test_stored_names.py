@@ -47,6 +47,11 @@ def test_the_checksums_of_annotations_with_our_classes_stay_the_same():
     assert (types["clusterkit.NodeId"], types["clusterkit.ProcessDied"]) == (13476622, 295746107)
 
 
+def test_a_saved_state_records_the_stored_modules_of_its_types():
+    types, _ = checksums_of({"owners": Field(list[NodeId])})
+    assert [key for key in types if "clusterkit" in key] == ["_module:clusterkit.core.identity"]
+
+
 def test_a_pickled_list_of_fields_gives_each_value_to_its_field_and_leaves_none_unset():
     for path, (_, _, names) in SAMPLE.items():
         if names:

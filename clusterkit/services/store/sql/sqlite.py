@@ -456,7 +456,7 @@ class SqliteDialect:
     # -- closing
 
     async def aclose(self) -> None:
-        """Close the database. If the writer is busy, or waits for a suspended process, it closes the file afterwards."""
+        """Close the database. A writer that is busy, or waits for a suspended process, closes it afterwards."""
         with self._guard:
             self._is_closed = True
         try:
