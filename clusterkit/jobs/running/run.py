@@ -30,6 +30,7 @@ from clusterkit.base.foreign_errors import name_of
 from clusterkit.base.introspection.loops import running_loop
 from clusterkit.base.system.logs import warn_once
 from clusterkit.core.kernel.turns import RUNS_SINCE
+from clusterkit.core.values.payload_checks import SCALARS
 from clusterkit.jobs.declaring.control import FailJob, SoftTimeout
 from clusterkit.jobs.model.history import Blame, End, Overview, Step, earliest_after
 from clusterkit.jobs.model.step_order import QUIET, StepOrder
@@ -96,7 +97,8 @@ class StepCall:
 
     def note_changes(self) -> None:
         """Note in `step` whether the arguments have changed since the call was made."""
-        if (digests := digests_of(self.arguments)) != self.step.arguments:
+        may_change = not SCALARS.issuperset(map(type, self.arguments))
+        if may_change and (digests := digests_of(self.arguments)) != self.step.arguments:
             self.step = self.step._replace(changed=digests)
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from operator import attrgetter
 from typing import Any, TypeVar
 
 from clusterkit.services.store.protocol.operations import OK, KeyOperation, Outcome
@@ -24,6 +25,7 @@ from clusterkit.services.store.sql.plan import (
 T = TypeVar("T")
 
 _NO_KEY = b"\0"  # of a change that only records a request id
+_has_timed_out = attrgetter("has_timed_out")
 
 
 class Batches:
@@ -116,7 +118,7 @@ class Batches:
 
         With a ``plan``, only the operations that write in that plan are marked. Raises `Outdated`.
         """
-        if any(queued.has_timed_out for queued in batch):
+        if any(map(_has_timed_out, batch)):
             raise Outdated
         if plan is not None:
             written = {change.request for change in plan.changes}

@@ -21,9 +21,9 @@ _RUNNING_SUM_BY_JOIN = r"""SELECT one.\1 AS \1, sum(other.size) - one.size AS ea
 
 def run_shared(db: sqlite3.Connection, sql: str, arguments: Sequence[Any], time: float = 0.0) -> sqlite3.Cursor:
     """Run a statement that is written as for PostgreSQL. ``time`` is the value of ``NOW``."""
-    text, places = _translate(sql, tuple(len(arg) if type(arg) is list else 1 for arg in arguments))
-    groups = [[time], *(arg if type(arg) is list else [arg] for arg in arguments)]
-    return execute(db, text, parameters_of(chain.from_iterable(groups[place] for place in places)))
+    groups = [arg if type(arg) is list else [arg] for arg in (time, *arguments)]
+    text, places = _translate(sql, tuple(map(len, groups[1:])))
+    return execute(db, text, parameters_of(chain(*[groups[place] for place in places])))
 
 
 @lru_cache(4 * MAX_BATCH)
