@@ -39,6 +39,7 @@ from clusterkit.jobs.model.records import (
 _MAX_VERSIONS = 16  # that a job remembers as unfit
 _TENTATIVE_TTL = 60.0  # seconds
 _JITTER = 0.25  # the share by which a delay may be longer
+_NOT_REQUEUED = ". It does not start again, because it has requeue=False, or is a Celery task without acks_late=True"
 
 
 class Policy(NamedTuple):
@@ -219,7 +220,7 @@ def lose(record: JobRecord, now: float, chance: float) -> JobRecord:
     error = f"WorkerLost: {member_of(record.worker)} died or stopped responding during attempt {record.attempts}"
     lost = record._replace(losses=record.losses + 1, error=error, traceback="", expires=0.0)
     if record.token.endswith(ONCE):
-        return give_up(lost, error, "", now)
+        return give_up(lost, error + _NOT_REQUEUED, "", now)
     if record.token.endswith(AHEAD):
         return release(lost)
     return fail(lost, error, "", now, chance) if record.losses and record.attempts > 1 else lost._replace(state=WAITING)
@@ -238,7 +239,7 @@ def abandon(record: JobRecord, now: float) -> JobRecord:
     if not record.token.endswith(ONCE):
         return release(record)
     error = f"WorkerLost: {member_of(record.worker)} stopped at its job_drain_timeout, or a failover lost the outcome"
-    return give_up(record, error, "", now)
+    return give_up(record, error + _NOT_REQUEUED, "", now)
 
 
 def refuse(record: JobRecord, fingerprint: str, error: str, now: float, _chance: float = 0.0) -> JobRecord:
