@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from clusterkit import Node, job
+from clusterkit import Node, RetryJob, job
 
 SAMPLE = Path(__file__).parent / "samples" / "unique_1.sqlite.gz"
 FIFTY_YEARS = 50 * 365 * 86_400
@@ -23,6 +23,8 @@ QUERY = {"b": 1.5, "é": 2}, {8, 0}, date(2026, 1, 7), Decimal("1.50")
 
 @job(name="render", unique_key="page", keep_result=FIFTY_YEARS)
 async def render(page: int, text: str = "") -> str:
+    if text == "fails":
+        raise RetryJob(3_600)
     return text
 
 
@@ -64,11 +66,14 @@ async def test_a_stored_turn_holds_back_a_newer_job(tmp_path, monkeypatch):
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
     async with Node("shop", database=f"sqlite:///{tmp_path}/shop.db") as node:
         store = node.store("clusterkit.jobs")
-        older = await node.jobs.submit(render, [7], id="older", delay=3_600)
-        await store.delete("unique/render\t7")  # as if the job had started, and were waiting for a retry
+        older = await node.jobs.submit(render, [7, "fails"], id="older")
+        node.jobs.work(render)
+        async for info in older.watch():
+            if info.state == "scheduled":
+                break
+        await store.delete("unique/render\t7")  # as if the next call had come while the job ran
         await store.put("unique/\trender\t7", [1, "older", ""])
         newer = await node.jobs.submit(render, [7, "newer"])
-        node.jobs.work(render)
         async for info in newer.watch():
             assert not info.attempts
             if info.state == "scheduled":

@@ -6,7 +6,7 @@ from uuid import UUID
 
 import pytest
 
-from clusterkit import ConfigError, Conflict, NoQuorum, current_job, hooks, job
+from clusterkit import ConfigError, Conflict, NoQuorum, RetryJob, current_job, hooks, job
 from clusterkit.jobs.model.uniqueness import POINTERS
 from clusterkit.jobs.storage.adding import add_prepared
 from clusterkit.jobs.storage.table import JobTable
@@ -312,6 +312,27 @@ async def test_an_older_job_does_not_hold_back_a_newer_one_if_it(older):
         if older == "is cancelled":
             await first.cancel()
         await second.result(10)
+
+
+@pytest.mark.parametrize("older", ["hangs", "polls for ever"])
+async def test_a_job_that_never_ends_holds_back_the_next_one_for_five_minutes(older):
+    @job(unique_key="page")
+    async def index(page: int, is_old: bool) -> None:
+        if is_old and older == "hangs":
+            await asyncio.Event().wait()
+        elif is_old:
+            await current_job().step("begin", int)
+            raise RetryJob(30, use_attempt=False)
+
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        jobs.work(index)
+        await jobs.enqueue(index, 7, True)
+        await asyncio.sleep(3)
+        second = await jobs.enqueue(index, 7, False)
+        with pytest.raises(TimeoutError):
+            await second.result(290)
+        await second.result(20)
 
 
 async def test_a_job_whose_child_waits_for_a_value_does_not_block_its_key():
