@@ -176,12 +176,8 @@ def with_key(record: JobRecord, key: str) -> JobRecord:
     return record._replace(key=key)
 
 
-def succeed(
-    record: JobRecord, result: bytes, now: float, *, keeps_arguments: bool = True, orders: Any = None
-) -> JobRecord:
+def succeed(record: JobRecord, result: bytes, now: float, *, orders: Any = None) -> JobRecord:
     """Record the result of an attempt."""
-    if not keeps_arguments:
-        record = changed(record, args=b"", kwargs=b"")
     if record.needs:
         record = changed(record, done_in=record.queue)
     return changed(

@@ -18,7 +18,6 @@ from clusterkit.base.introspection.frames import without_modules
 from clusterkit.base.trackers import set_tag
 from clusterkit.core.kernel.turns import RUNS_SINCE
 from clusterkit.errors import ClusterError, MessageTooLarge
-from clusterkit.jobs import isolation
 from clusterkit.jobs.declaring.control import RetryJob, allowed_retries, judge
 from clusterkit.jobs.declaring.definition import JobType
 from clusterkit.jobs.model import transitions
@@ -218,14 +217,7 @@ class Invocation(NamedTuple):
             problem = f"{_summary(error)} (the function returned, but its result cannot be stored)"
         else:
             if len(packed) <= self.max_payload:
-                return Outcome(
-                    partial(
-                        transitions.succeed,
-                        result=packed,
-                        orders=self.kind.orders,
-                        keeps_arguments=self.job.keeps_arguments or isolation.current is not None,
-                    )
-                )
+                return Outcome(partial(transitions.succeed, result=packed, orders=self.kind.orders))
             error = MessageTooLarge(f"the result has {len(packed):,} bytes; the maximum is {self.max_payload:,}")
             problem = _summary(error)
         return Outcome(partial(transitions.give_up, error=problem, traceback=""), error)

@@ -222,28 +222,10 @@ def test_a_direct_call_inside_the_task_itself_is_not_an_attempt():
     assert seen == [(None, None, None), ("a", {0}, "a")]
 
 
-@pytest.mark.parametrize("time_limit", [None, 60])
-def test_a_task_that_ignores_its_result_loses_its_arguments_when_it_succeeds(node, time_limit):
-    @shared_task(ignore_result=True, time_limit=time_limit)
-    def log_in(password, *, fails):
-        if fails:
-            raise OSError
-
-    node.jobs.work(log_in, echo)
-    calls = log_in.delay("secret", fails=False), log_in.delay("secret", fails=True), echo.delay(1)
-    infos = [[*node.jobs.handle(call.id).watch()][-1] for call in (*calls, echo.apply_async([2], ignore_result=True))]
-    assert [(info.args, info.kwargs) for info in infos] == [
-        ([], {}),
-        (["secret"], {"fails": True}),
-        ([1], {}),
-        ([], {}),
-    ]
-
-
-def test_the_queue_of_a_test_keeps_all_arguments():
-    with IsolatedJobs(eager=True) as queue:
-        echo.apply_async([1], ignore_result=True)
-        assert [(info.state, info.args) for info in queue.enqueued()] == [("done", [1])]
+def test_a_task_that_ignores_its_result_keeps_its_arguments(node):
+    node.jobs.work(echo)
+    info = [*node.jobs.handle(echo.apply_async([2], ignore_result=True).id).watch()][-1]
+    assert (info.state, info.args, info.result) == ("done", [2], None)
 
 
 @pytest.mark.parametrize("is_late", [False, True])
