@@ -35,7 +35,7 @@ from clusterkit.base.stored_names import as_present
 from clusterkit.contrib.django.unique_tasks import Uniqueness
 from clusterkit.contrib.django_process import shared_access
 from clusterkit.core.actors.parameters import signature_of
-from clusterkit.errors import ClusterError, ConfigError, UnknownJob
+from clusterkit.errors import ClusterError, ConfigError, UnknownJob, UsageError
 from clusterkit.jobs import isolation
 from clusterkit.jobs.declaring.control import FailJob, RetryJob, allowed_retries
 from clusterkit.jobs.declaring.definition import (
@@ -207,12 +207,19 @@ class TaskBackend(BaseTaskBackend):
         return [checks.Error(f"TASKS[{self.alias!r}]: {problem}.", id="clusterkit.E001")] if problem else []
 
     def get_result(self, result_id: str) -> TaskResult:
-        """Return the current state of a task. Raises `TaskResultDoesNotExist` for an unknown or expired id."""
+        """Return the current state of a task.
+
+        Raises `TaskResultDoesNotExist` for an unknown or expired id, and for a task that still waits for the commit.
+        """
         if self._job_options.get("enqueue_in_transaction"):
             with suppress(TaskResultDoesNotExist):
                 return self._stored_result(result_id)
             if (record := outbox.find(str(result_id))) is not None and record.name.startswith(self._prefix):
                 return self._result(describe_job(str(result_id), record, record.enqueued), [])
+        try:
+            outbox.check_committed(str(result_id), outbox.own_connections())
+        except UsageError as error:
+            raise TaskResultDoesNotExist(str(error)) from None
         return self._stored_result(result_id)  # again, because a worker may have moved it between the two looks
 
     def _stored_result(self, result_id: str) -> TaskResult:

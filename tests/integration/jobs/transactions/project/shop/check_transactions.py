@@ -344,6 +344,16 @@ class RealTransactions(WithQueue, TransactionTestCase):
             assert result.return_value == "kept"
 
     @needs_tasks
+    def test_the_result_of_a_task_says_that_it_waits_for_the_commit(self):
+        from django.tasks.exceptions import TaskResultDoesNotExist  # noqa: PLC0415 - of Django 6
+
+        with transaction.atomic():
+            result = tasks.plain_task.enqueue("kept")
+            for refresh in (result.refresh, async_to_sync(result.arefresh)):
+                self.assertRaisesRegex(TaskResultDoesNotExist, "enqueue_on_commit=False", refresh)
+        result.refresh()
+
+    @needs_tasks
     def test_the_system_check_names_the_missing_application(self):
         call_command("check")
         without = modify_settings(INSTALLED_APPS={"remove": "clusterkit.contrib.django.outbox"})
