@@ -68,8 +68,9 @@ def check_same(stored: Step, step: Step) -> None:
         raise FailJob(f"step {step.name!r} was stored by run.{stored.kind}, not by run.{step.kind}: rename it")
     if stored.arguments not in ("", step.arguments):
         raise FailJob(
-            f"step {stored.name!r} was stored for other arguments than it has now. Get whatever can change between"
-            f" runs, such as a query or the time, in a step of its own. If this is the same work, {_REMEDY}"
+            f"step {stored.name!r} was stored for other arguments than it has now. The object of a method and the"
+            " variables of a lambda count too. Get whatever can change between runs, such as a query or the time, in a"
+            f" step of its own, or inside the step. If this is the same work, {_REMEDY}"
         )
 
 

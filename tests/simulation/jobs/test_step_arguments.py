@@ -92,7 +92,7 @@ async def test_a_job_cannot_go_on_after_other_arguments(begin):
             await run.sleep("pause", 1)
             await run.step("next", act, "next")
 
-    with pytest.raises(JobFailed, match=r"time' was stored for other arguments"):
+    with pytest.raises(JobFailed, match=r"time' was stored for other arguments.*variables of a lambda"):
         await result_of(work)
     assert effects == ["first"]
 
