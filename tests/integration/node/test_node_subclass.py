@@ -1,4 +1,6 @@
-"""A subclass of `Node` works like any other subclass in Python."""
+"""A subclass of `Node` works like any other subclass in Python, but may not reuse the names of its state."""
+
+import pytest
 
 from clusterkit import GenServer, Node, call
 
@@ -28,3 +30,26 @@ async def test_a_subclass_keeps_its_overrides_and_attributes_and_its_actors_see_
     async with Shop("shop@127.0.0.1:0") as shop:
         await (await shop.start(Clerk())).call(Clerk.note, "served")
     assert shop.steps == ["opened", "served", "closing"]
+
+
+def test_an_override_that_the_open_node_would_hide_is_refused():
+    with pytest.raises(TypeError, match=r"Tenant .*: store, topic\. Rename"):
+
+        class Tenant(Node):
+            def store(self, name):
+                return super().store(f"acme.{name}")
+
+            def topic(self, name):
+                return super().topic(f"acme:{name}")
+
+
+def test_attributes_that_the_node_uses_itself_are_refused():
+    with pytest.raises(TypeError, match=r"Service .*: _keys, database, shards\. Rename"):
+
+        class Service(Node):
+            def __init__(self):
+                super().__init__("service")
+                self.shards = 4
+                self.database = "orders"
+                self._keys = set()
+                self.steps = []
