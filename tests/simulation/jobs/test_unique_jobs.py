@@ -335,6 +335,25 @@ async def test_a_job_that_never_ends_holds_back_the_next_one_for_five_minutes(ol
         await second.result(20)
 
 
+async def test_a_retry_after_a_long_outage_does_not_overwrite_newer_work():
+    written = []
+
+    @job(unique_key="page")
+    async def index(page: int, text: str) -> None:
+        await asyncio.sleep(5)
+        if text == "old" and current_job().attempt == 1:
+            raise RetryJob(900)
+        written.append(text)
+
+    async with SimCluster(1) as sim:
+        jobs = sim["a"].jobs
+        jobs.work(index)
+        await jobs.enqueue(index, 7, "old")
+        await asyncio.sleep(3)
+        await (await jobs.enqueue(index, 7, "new")).result(1_000)
+    assert written == ["old", "new"]
+
+
 async def test_a_job_whose_child_waits_for_a_value_does_not_block_its_key():
     @job
     async def approve() -> None:
