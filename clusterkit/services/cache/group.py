@@ -111,12 +111,12 @@ class CacheGroup(Generic[V]):
     Close a loader's database pool in ``app_lifespan`` or an ``atexit`` function, and not in gunicorn's ``worker_exit``
     hook. In that hook the node does not know of the stop yet, so the other nodes would not skip it.
 
-    Under Flask, the ``teardown_appcontext`` functions run after each load, in the loader's thread. So any scoped
-    session or connection that they close is the load's own. If one of them raises, a warning is logged, and the load
-    keeps its value. Another warning reports a load whose changes are rolled back. It notices changed objects, and
-    statements that begin with ``INSERT``, ``UPDATE`` or the like, but nothing inside a context of the loader's own.
-    Async loads cannot wait for each other's connections, and therefore open connections beyond a busy pool, up to
-    ``load_limit``.
+    Under Flask, the ``teardown_appcontext`` functions run in the loader's thread, after each load that has put
+    something into ``g`` or has used another session of SQLAlchemy than ``db.session``. So any scoped session or
+    connection that they close is the load's own. If one of them raises, a warning is logged, and the load keeps its
+    value. Another warning reports a load whose changes are rolled back. It notices changed objects, and statements
+    that begin with ``INSERT``, ``UPDATE`` or the like, but nothing inside a context of the loader's own. Async loads
+    cannot wait for each other's connections, and therefore open connections beyond a busy pool, up to ``load_limit``.
 
     No teardown function runs if Flask-SQLAlchemy has a SQLite database in memory, or if a test fixture has replaced
     ``db.session`` by a session that is not scoped to the application context. The load then shares its connection with

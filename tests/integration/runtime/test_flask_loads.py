@@ -109,7 +109,7 @@ async def test_a_failing_teardown_function_is_logged_and_leaks_no_connection(nod
     app.teardown_appcontext(lambda _: g.connection)
     with app.app_context():
         g.connection = None
-        assert await CacheGroup(node, "torn", count).get("a") == 1
+        assert await CacheGroup(node, "torn", lambda key: g.setdefault("count", count(key))).get("a") == 1
         assert (db.engine.pool.checkedout(), "AttributeError" in caplog.text) == (0, True)
 
 
@@ -157,13 +157,25 @@ async def test_a_load_does_not_roll_back_its_view_on_sqlite_in_memory(node, app)
         assert Player.query.count() == 2
 
 
-async def test_a_teardown_function_closes_the_programs_own_scoped_session(node, app):
+@LOADERS
+async def test_a_teardown_function_closes_the_programs_own_scoped_session(node, app, kind):
     app.teardown_appcontext(lambda _: replica.remove())
     with app.app_context():
         replica = scoped_session(sessionmaker(db.engine), scopefunc=app_ctx._get_current_object)
-        group = CacheGroup(node, "counts", lambda _: replica.query(Player).count())
+        group = CacheGroup(node, "counts", kind(lambda _: replica.query(Player).count()))
         assert [await group.get(key) for key in "abc"] == [1, 1, 1]
         assert db.engine.pool.checkedout() == 0
+
+
+@LOADERS
+@pytest.mark.parametrize("load", [len, count], ids=["no query", "db.session"])
+async def test_a_load_that_leaves_nothing_to_release_spares_a_session_of_the_whole_process(node, app, kind, load):
+    app.teardown_appcontext(lambda _: shared.close())
+    with app.app_context(), Session(db.engine) as shared:
+        shared.execute(insert(Player).values(name="bob"))
+        assert await CacheGroup(node, "rates", kind(load)).get("a") == 1
+        shared.commit()
+        assert Player.query.count() == 2
 
 
 async def test_a_view_a_load_and_a_context_within_it_each_keep_their_session(node, app):
