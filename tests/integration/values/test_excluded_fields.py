@@ -150,14 +150,16 @@ def test_an_event_stream_leaves_out_what_other_subscribers_still_get(kind, value
     simulate(main, seed=1)
 
 
-def test_an_encoder_of_an_untyped_stream_does_not_get_the_field():
+def test_an_encoder_gets_the_field_like_any_other_subscriber():
     async def main():
         async with SimCluster(1) as sim:
-            stream = web.event_stream(sim["a"].topic("users").subscribe(), encode=lambda got: json.dumps(got.value))
-            async with aclosing(stream) as events:
+            topic = sim["a"].topic("users")
+            stream = web.event_stream(topic.subscribe(), encode=lambda got: json.dumps(got.value.get("hash")))
+            async with aclosing(stream) as events, aclosing(web.event_stream(topic.subscribe())) as formatted:
                 await anext(events)
+                await anext(formatted)
                 await sim["a"].topic("users", type=User).publish(ADA)
-                assert await next_data(events) == SHOWN
+                assert (await next_data(events), await next_data(formatted)) == (ADA.hash, SHOWN)
 
     simulate(main, seed=1)
 
