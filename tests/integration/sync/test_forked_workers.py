@@ -161,6 +161,29 @@ def test_a_pool_is_a_client_if_the_data_is_in_memory(tmp_path, monkeypatch, meth
     assert done.stdout.split() == ["True", "1", "506"], done.stderr
 
 
+def test_what_only_a_member_can_do_names_the_remedy_in_a_pool(tmp_path, monkeypatch):
+    monkeypatch.delenv("CLUSTERKIT_DATABASE")
+    (tmp_path / "scores.py").write_text("""
+import multiprocessing
+from clusterkit import CacheGroup, ConfigError, sync
+
+node = sync.Node("shop")
+
+def read():
+    try:
+        node.run(lambda member: CacheGroup(member, "scores", len).get("ada"))
+    except ConfigError as error:
+        return error.__notes__
+
+if __name__ == "__main__":
+    with node, multiprocessing.Pool(1) as pool:
+        print(pool.apply(read))
+""")
+    command = [sys.executable, str(tmp_path / "scores.py")]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    assert "database=" in done.stdout, done.stderr
+
+
 def test_the_processes_of_djangos_parallel_tests_are_members_that_run_jobs(tmp_path, monkeypatch):
     monkeypatch.setenv("CLUSTERKIT_DATABASE", "memory")
     cases = [f"class {name}(SimpleTestCase):\n    def test_it(self): assert works()\n" for name in "AB"]
