@@ -154,12 +154,21 @@ def test_post_init_still_refuses_and_its_other_attributes_refer_to_the_fields():
         read(lax([]), Indexed)
 
 
-@pytest.mark.parametrize(("hint", "convert"), [(Sequence[int], tuple), (Any, tuple), (Sequence[int], np.array)])
-def test_a_class_that_does_not_travel_is_restored_by_post_init(hint, convert):
+@pytest.mark.parametrize(
+    ("hint", "convert", "parts"),
+    [
+        (Sequence[int], tuple, [1, 2]),
+        (Any, tuple, [1, 2]),
+        (Sequence[int], np.array, [1, 2]),
+        (Sequence[float], np.array, [1.0, np.nan]),
+        (list[list[float]], np.float32, [[1.0], [np.nan]]),
+    ],
+)
+def test_a_class_that_does_not_travel_is_restored_by_post_init(hint, convert, parts):
     def post_init(self):
         self.parts = convert(self.parts)
 
-    value = make_dataclass("Row", [("parts", hint)], namespace={"__post_init__": post_init})([1, 2])
+    value = make_dataclass("Row", [("parts", hint)], namespace={"__post_init__": post_init})(parts)
     assert type(read(value).parts) is type(value.parts)
 
 

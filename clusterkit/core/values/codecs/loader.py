@@ -145,7 +145,7 @@ def _is_same(now: Any, sent: Any) -> bool:
         if isinstance(sent, datetime) and type(sent.tzinfo) is timezone and now.tzinfo != sent.tzinfo:
             return not now - sent and (sent.tzinfo is UTC or now.utcoffset() == sent.utcoffset())
         if type(now) is not type(sent) or isinstance(now, set | frozenset):
-            return bool(now == sent)
+            return bool(now == sent or (now != now and sent != sent))  # noqa: PLR0124 - NaN, as in an array
         return bool(now == sent) and repr(now) == repr(sent)  # equal decimals may have other digits
     return False
 
