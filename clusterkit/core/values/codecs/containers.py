@@ -281,7 +281,7 @@ class DictCodec(Codec):
         """Pack keys and values."""
         if not isinstance(value, Mapping):
             return value
-        if self._is_defaultdict and _REFUSES_LOSSES.get() and not _has_same_default(value, self.kind({})):
+        if self._is_defaultdict and _REFUSES_LOSSES.get() and not has_same_default(value, self.kind({})):
             raise Mismatch(
                 "a defaultdict is sent without its factory, and its annotation would give missing keys another value:"
                 " annotate it as defaultdict[K, V] and use V as the factory, or send a dict and use get(key, default)"
@@ -370,7 +370,7 @@ class DictCodec(Codec):
         return ["map", self.parts[1].json_shape(depth, is_lax=is_lax)]
 
 
-def _has_same_default(sent: Any, received: Any) -> bool:
+def has_same_default(sent: Any, received: Any) -> bool:
     """Return whether a missing key gets an equal value in ``received``, if it gets any in ``sent``.
 
     A factory other than the receiver's is called twice, so that a counter does not pass for a constant.
@@ -380,7 +380,7 @@ def _has_same_default(sent: Any, received: Any) -> bool:
         return True
     with suppress(Exception):  # a factory may raise anything, and the receiver may have none
         expected = other()  # type: ignore[misc]
-        return all(made == expected and _has_same_default(made, expected) for made in (factory(), factory()))
+        return all(made == expected and has_same_default(made, expected) for made in (factory(), factory()))
     return False
 
 

@@ -28,6 +28,7 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 from clusterkit.core.values.codecs.base import SCALARS
+from clusterkit.core.values.codecs.containers import has_same_default
 from clusterkit.core.values.codecs.objects import registered_codec
 from clusterkit.core.values.codecs.zones import zone_name
 from clusterkit.core.values.field_checks import shown
@@ -136,10 +137,9 @@ class Comparison:
             return _form("", runs)
         with suppress(LookupError):
             return ["defaultdict", runs, self._factory(value.default_factory)]
-        self._lose(
-            "is a defaultdict whose default_factory is not saved: use a class such as list, not a function",
-            is_refused=True,
-        )
+        if not has_same_default(value, loaded):
+            remedy = "use a class such as list, or annotate it as defaultdict[K, V] if the factory gives V()"
+            self._lose(f"is a defaultdict whose default_factory is not saved: {remedy}", is_refused=True)
         return _form("", runs)
 
     def _factory(self, factory: Any) -> Any:

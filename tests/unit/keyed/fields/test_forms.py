@@ -97,6 +97,8 @@ def test_the_factory_that_init_makes_is_recognized(make: Any) -> None:
     [
         ({frozenset({Level.HIGH}), frozenset({2})}, set[frozenset[int]], "a set whose elements will lose their types"),
         (defaultdict(deque), Any, "default_factory"),
+        (defaultdict(lambda: 5), defaultdict[str, int], "default_factory"),
+        (defaultdict(lambda: 0), dict[str, int], "default_factory"),
         (defaultdict(partial(Box, None)), Any, "default_factory"),
         (defaultdict(partial(defaultdict, int, {"a": 1})), Any, "default_factory"),
         (defaultdict(partial(defaultdict, int, a=1)), Any, "default_factory"),
@@ -109,6 +111,18 @@ def test_the_factory_that_init_makes_is_recognized(make: Any) -> None:
 def test_what_no_form_can_express_is_reported(value: Any, hint: Any, words: str) -> None:
     [warning] = warnings_for(value, hint)
     assert (warning.startswith("Cart.thing"), words in warning) == (True, True)
+
+
+@pytest.mark.parametrize(
+    ("value", "hint"),
+    [
+        (defaultdict(lambda: 0), defaultdict[str, int]),
+        (defaultdict(lambda: defaultdict(int)), defaultdict[str, defaultdict[str, int]]),
+    ],
+)
+def test_a_factory_that_the_annotation_replaces_by_an_equal_one_is_no_loss(value: Any, hint: Any) -> None:
+    assert warnings_for(value, hint) == []
+    assert Release(Release(thing=hint).save(thing=value), thing=hint).actor.thing["ada"] == value.default_factory()
 
 
 def test_tuples_of_an_own_class_are_loaded_as_lists_without_a_second_warning() -> None:
