@@ -116,7 +116,8 @@ class ActorClasses:
         - ``hold=False``: this member calls the actors but runs none. It still stores replicas of their state.
         - ``save``: a changed state is saved "before" the reply is sent (the default), half a second "after" it, or
           "never".
-        - ``idle_timeout`` (120): an actor without a task or timer stops after this many seconds without a message.
+        - ``idle_timeout`` (120): an actor without a task or a pending ``send_after`` stops after this many seconds
+          without a message.
         - ``max_actors`` (100,000) and ``max_memory`` (bytes, no limit): above these limits, the longest idle actors
           stop earlier: those with a repeating timer last, and those with a task or a pending ``send_after`` never.
           Each is estimated at 5 KiB plus twice its packed state. The store's replicas do not count.

@@ -362,8 +362,7 @@ class ClassHolder(GenServer):
             await asyncio.sleep(on_beat(max(0.01, min(self._options.idle_timeout / 4, _SWEEP))))
             time = now()
             oldest = time - self._options.idle_timeout
-            idle = (run for run in [*self._running.values()] if run.since <= oldest and run.is_idle)
-            self._retire((run for run in idle if not run.has_timers), NORMAL)
+            self._retire((run for run in [*self._running.values()] if run.since <= oldest and run.is_idle), NORMAL)
             await self._usage.sample(time)
             self._make_room(0)
             self._crashes.forget_old(time)

@@ -138,18 +138,18 @@ def running_seats(node):
     return sorted(actor.name.split("'")[1] for actor in node.inspect() if actor.kind == "Seat")
 
 
-async def test_a_timer_keeps_a_quiet_actor_running_until_it_has_fired_or_is_cancelled():
+async def test_a_pending_send_after_keeps_a_quiet_actor_running_and_a_repeating_timer_does_not():
     async with actor_ring(Seat, "a") as sim:
         seats = (node := sim["a"]).actors(Seat)
         for key, how in {"once": "send_after", "repeating": "every", "cancelled": "send_after"}.items():
             await seats[key].start(how)
         await seats["cancelled"].cancel()
         await asyncio.sleep(500)
-        assert running_seats(node) == ["once", "repeating"]
+        assert running_seats(node) == ["once"]
         await asyncio.sleep(800)
-        assert running_seats(node) == ["repeating"]
-        assert [await seats[key].read() for key in ("once", "repeating", "cancelled")] == [1, 2, 0]
-        assert not node.kernel.dead_letters["timer_cancelled"]
+        assert not running_seats(node)
+        assert [await seats[key].read() for key in ("once", "repeating", "cancelled")] == [1, 0, 0]
+        assert node.kernel.dead_letters["timer_cancelled"] == 1
 
 
 async def test_a_repeating_timer_makes_room_last_and_a_pending_send_after_never():

@@ -219,7 +219,7 @@ class Activation(Process):
 
     def _stop_timers(self) -> None:
         for timer in list(self.timers.live) if self._is_interrupted and self.has_timers else ():
-            text = f"the timer {timer.tag!r:.80} was cancelled because its actor is moving, restarting or making room"
+            text = f"the timer {timer.tag!r:.80} was cancelled because its actor is idle, moving or restarting"
             advice = "use an alarm"
             if self._context.options.save == "never":
                 advice += ', which needs another save= than "never"'
@@ -326,10 +326,7 @@ class Activation(Process):
 
     @property
     def has_timers(self) -> bool:
-        """Whether a timer may still fire. An idle actor with a timer stops only to make room for a new key.
-
-        An actor with only repeating timers can be idle, because it would otherwise keep its room forever.
-        """
+        """Whether a timer may still fire. An actor with only repeating timers can be idle, or it would never stop."""
         return "timers" in vars(self) and bool(self.timers.live)
 
     # -- tasks
