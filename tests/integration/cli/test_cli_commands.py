@@ -364,9 +364,12 @@ def test_insert_update_remove(nodes: Nodes, unused: list[int]) -> None:
     assert ["delta", f"127.0.0.1:{one}"] == lines[4].split()[:2]
     assert lines[4].split()[-1] == "7"
     assert lines[-1] == "4 members now"
-    for words, weight in (((5,), 5), (("-w", 6), 6), ((), 6)):
+    for words, weight in (((5,), 5), (("-w", 6), 6)):
         assert asked(a, "update", "delta", *words).code == 0
         assert asked(nodes[0], "weight", "delta").data == weight
+    code, word, _, hint = asked(a, "update", "delta").error
+    assert (code, word, asked(a, "weight", "delta").data) == (2, "usage", 6)
+    assert "update delta 1" in hint
     assert asked(a, "remove", "delta", "127.0.0.1", two).error[:2] == (2, "usage")
     assert asked(a, "has", "delta").data is True
     assert [each["name"] for each in asked(a, "remove", "-f", "delta", "127.0.0.1", one).data] == [
