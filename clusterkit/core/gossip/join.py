@@ -135,7 +135,8 @@ class JoinedRing:
         """The cause and the remedy for an error message while `is_removed` is true, and otherwise empty."""
         if not self.is_removed:
             return ""
-        remedy = "it is joining again, so retry soon" if self._joining or self.membership else _WAY_BACK
+        is_returning = self._joining or self.membership or (self.driver and self.driver.membership.will_return)
+        remedy = "it is joining again, so retry soon" if is_returning else _WAY_BACK
         return f"node {self._kernel.id.name} was removed from its ring, and knows no owner of a key: {remedy}"
 
     @property

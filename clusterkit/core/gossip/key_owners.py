@@ -120,7 +120,7 @@ class KeyOwners:
     def find(self, key: Key, *, alive: bool) -> NodeId:
         """Return the owner of a key; raises `EmptyRing`."""
         if removal := self._removal():
-            raise EmptyRing(removal)
+            raise EmptyRing(f"{removal}. A task that looks keys up after the ring's events must catch EmptyRing")
         if not alive:
             return self.hashes.find(key)
         found = next(self._available(key), None)

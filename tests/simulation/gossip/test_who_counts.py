@@ -94,6 +94,20 @@ async def test_nothing_is_routed_by_key_to_a_removed_member():
         assert ({counters.owner(key).name for key in KEYS}, len(peers.owners)) == ({"a", "b", "c"}, 1)
 
 
+async def test_a_lookup_after_an_automatic_removal_says_that_the_node_returns():
+    async def follow(ring):
+        async for _ in ring.events():
+            ring.find("key")
+
+    async with SimCluster(3, config=Config(auto_remove_after=10)) as sim:
+        following = asyncio.create_task(follow(sim["c"].ring))
+        sim.partition(["a", "b"], ["c"])
+        await asyncio.sleep(40)
+        sim.heal()
+        with pytest.raises(EmptyRing, match=r"joining again.*catch EmptyRing"):
+            await asyncio.wait_for(following, 30)
+
+
 async def test_members_that_return_together_do_not_share_the_keys_among_themselves():
     async with SimCluster(5, config=Config(auto_remove_after=10)) as sim:
         rings = [sim["d"].ring, sim["e"].ring]
