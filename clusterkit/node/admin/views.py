@@ -9,7 +9,7 @@ from clusterkit.core.actors.inspection import ClassInfo
 from clusterkit.core.actors.running.host import Host
 from clusterkit.core.actors.running.process import Process
 from clusterkit.core.gossip.driver import MembershipDriver
-from clusterkit.core.gossip.members import Member, State
+from clusterkit.core.gossip.members import Member, State, is_starting
 from clusterkit.core.gossip.ring import GossipRing
 from clusterkit.core.kernel.kernel import Kernel
 from clusterkit.core.transport.link import Link
@@ -75,6 +75,8 @@ def describe_member(member: Member) -> MemberState:
     }
     if member.parent:
         row["parent"] = member.parent
+    if is_starting(member):
+        row["in_setup"] = True
     return row
 
 

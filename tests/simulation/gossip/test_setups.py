@@ -7,6 +7,7 @@ import pytest
 
 from clusterkit import EmptyRing, GenServer, MemberUpdated, call, connect
 from clusterkit.core.gossip.setup import begin_setup, end_setup
+from clusterkit.node.admin.status.health import judge
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
 
@@ -55,6 +56,20 @@ async def test_only_a_setup_counts_the_live_members_that_are_in_their_setups():
         sim.crash("d", reset=True)
         await asyncio.sleep(20)
         assert owners(sim["b"]) == "abc"
+
+
+async def test_status_warns_of_a_running_setup_and_fails_only_if_the_node_is_not_ready_afterwards():
+    async def members_row():
+        members = await sim["a"].ref(GenServer, "clusterkit.command").call("members")
+        report = {"version": "1.0", "unreached": {}, "rows": []}
+        row = judge("ring", "a", [member | report for member in members])["rows"][0]
+        return row["state"], [problem["why"] for problem in row["problems"]]
+
+    async with cluster("ab", starting="b") as sim:
+        assert await members_row() == ("warn", ["its setup is still running"])
+        sim["b"].ring.set_ready(False)
+        await asyncio.sleep(1)
+        assert await members_row() == ("fail", ["its health check fails"])
 
 
 async def test_setups_share_the_keys_beside_a_member_that_only_calls():

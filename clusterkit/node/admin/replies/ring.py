@@ -30,6 +30,8 @@ class MemberState(NodeAddress):
     why: str
     parent: NotRequired[str]
     """The member whose ``start_processes`` has started this one. Only a child has this field."""
+    in_setup: NotRequired[bool]
+    """True while the member is not ready because the setup of its app or lifespan is running, and otherwise absent."""
 
 
 class MemberRow(MemberState):

@@ -376,8 +376,8 @@ def _of_members(ring: str, name: str, members: Sequence[AskedMember], busy: Cont
         return _row("members", "fail", f"{name} is not in a ring", [alone])
     judged = [member for member in members if member["name"] not in busy]
     problems = [problem for member in judged if (problem := _of_member(member)) is not None]
-    well = len(judged) - len(problems)
-    ill = {problem["node"] for problem in problems}
+    ill = {problem["node"] for problem in problems if not problem["harmless"]}
+    well = len(judged) - len(ill)
     alive = {member["name"] for member in members if member["state"] == "alive"}  # even if silent for the asked node
     children = {member["name"] for member in members if "parent" in member}
     remedy = "neither member is down: check the addresses that they announce, and any firewall between them"
@@ -389,7 +389,11 @@ def _of_members(ring: str, name: str, members: Sequence[AskedMember], busy: Cont
         # Some members still suspect a child that has just finished computing (rule 7 for children).
         if name not in busy and not (name in children and why == "suspect")
     ]
-    row = _row("members", "fail" if problems else "ok", f"{well} of {len(members)} are up and responding", problems)
+    problems.sort(key=lambda problem: problem["harmless"])  # the first problem gives the remedy
+    state: State = "ok"
+    if problems:
+        state = "warn" if problems[0]["harmless"] else "fail"
+    row = _row("members", state, f"{well} of {len(members)} are up and responding", problems)
     return row | {"remedy": LATE_ANSWER} if ill and ill <= late_members(members) else row
 
 
@@ -413,6 +417,8 @@ def _of_member(member: AskedMember) -> MemberProblem | None:
         return _problem(name, f"{member['state']} for {span(member['since'])}", member["why"] or silent or "")
     if silent is not None:
         return _problem(name, "silent", silent)
+    if member.get("in_setup"):
+        return _problem(name, "gets no keys yet", "its setup is still running") | {"harmless": True}
     if not member["ready"]:
         return _problem(name, "not ready", "its health check fails") | {"remedy": "see its log for why the check fails"}
     return None
