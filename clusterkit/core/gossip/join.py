@@ -56,7 +56,7 @@ class JoinedRing:
     """The ring that a node is in, if any.
 
     ``notify`` is called with each event for users. ``refresh`` is called when this node is no longer in the ring, or
-    no longer removed, because its view of every member may then have changed.
+    with ``has_returned=True`` when it is no longer removed, because its view of every member may then have changed.
 
     The node is *outside* a ring while ``driver`` is None, and *in* one while `membership` is not None, even before a
     member has accepted it. Otherwise it is *excluded*: it was removed or superseded, and its driver only answers peers.
@@ -68,7 +68,7 @@ class JoinedRing:
         state_directory: StateDirectory,
         metadata: OwnMetadata,
         notify: Callable[[MemberEvent | NameConflict], None],
-        refresh: Callable[[], None],
+        refresh: Callable[..., None],
     ) -> None:
         self.driver: MembershipDriver | None = None  # drives the current run; each run has a new driver
         self.evidence = Evidence(
@@ -103,6 +103,7 @@ class JoinedRing:
         self._is_preset = False  # the environment chose this ring, not a call of the program
 
         self._was_removed = False  # `is_removed` was true when the last run ended, and nothing has cleared it since
+        self._last_view: dict[str, Member] = {}  # `last_view` at that moment
 
     @property
     def id(self) -> str:
@@ -135,9 +136,17 @@ class JoinedRing:
         """The cause and the remedy for an error message while `is_removed` is true, and otherwise empty."""
         if not self.is_removed:
             return ""
-        is_returning = self._joining or self.membership or (self.driver and self.driver.membership.will_return)
+        is_returning = self._joining or self.membership or self.last_view
         remedy = "it is joining again, so retry soon" if is_returning else _WAY_BACK
         return f"node {self._kernel.id.name} was removed from its ring, and knows no owner of a key: {remedy}"
+
+    @property
+    def last_view(self) -> dict[str, Member]:
+        """The members that this node knew at its automatic removal, until it has returned. Otherwise empty."""
+        if self.driver is None or self.membership is not None:
+            return self._last_view
+        stopped = self.driver.membership.last_view
+        return stopped and (self._last_view or stopped)  # a run that never returned has known only some members
 
     @property
     def weight(self) -> int | None:
@@ -210,8 +219,8 @@ class JoinedRing:
     def _end_removal(self) -> None:
         """Let this node own keys again, if it was removed."""
         if self._was_removed:
-            self._was_removed = False
-            self._refresh()
+            self._was_removed, self._last_view = False, {}
+            self._refresh(has_returned=True)
 
     def _report_move(self) -> None:
         """After a move to a ring with another id, report that the members of the former ring are gone."""
@@ -509,7 +518,7 @@ class JoinedRing:
             await wait_for_event(self._left, deadline - now())
 
     async def _end_run(self, *, save: bool) -> None:
-        self._was_removed = self.is_removed
+        self._was_removed, self._last_view = self.is_removed, self.last_view if self.is_removed else {}
         driver, self.driver = self.driver, None
         self._kernel.inbound.ring = None
         if driver is not None:

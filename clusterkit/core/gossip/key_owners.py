@@ -94,11 +94,6 @@ class KeyOwners:
         """Remember the current owners of the keys, so that `change` can compare later owners with them."""
         self._noted = self.hashes.copy()
 
-    @property
-    def has_returned(self) -> bool:
-        """Whether this node was removed at the last `note`, and knows owners again."""
-        return not len(self._noted) and not self._removal()
-
     def change(self) -> RingChanged | None:
         """Return the change of owners since the last `note` or `change`, if there is one. O(members)."""
         before = self._noted
@@ -120,7 +115,7 @@ class KeyOwners:
     def find(self, key: Key, *, alive: bool) -> NodeId:
         """Return the owner of a key; raises `EmptyRing`."""
         if removal := self._removal():
-            raise EmptyRing(f"{removal}. A task that looks keys up after the ring's events must catch EmptyRing")
+            raise EmptyRing(removal)
         if not alive:
             return self.hashes.find(key)
         found = next(self._available(key), None)
@@ -164,9 +159,9 @@ class KeyMoves:
         if not self._listeners.wants(RingChanged):
             self._keys.note()
 
-    def after(self, event: object = None) -> None:
+    def after(self, event: object = None, *, has_returned: bool = False) -> None:
         """If ``event`` or this node's return may have moved keys, check that at the end of this turn of the loop."""
-        may_have_moved = isinstance(event, _MOVING) or self._keys.has_returned
+        may_have_moved = isinstance(event, _MOVING) or has_returned
         if may_have_moved and not self._pending and self._listeners.wants(RingChanged):
             self._pending = True
             asyncio.get_running_loop().call_soon(self._report)

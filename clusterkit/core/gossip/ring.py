@@ -7,6 +7,7 @@ Joining and leaving are in `clusterkit.core.gossip.join`, decisions about member
 import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import AbstractContextManager
+from dataclasses import replace
 from typing import Any, TypeVar
 
 from clusterkit.base.checks import Duration, check_seconds, to_seconds
@@ -69,7 +70,7 @@ class GossipRing:
         self.departure = self._joined.departure
         """The first steps of closing. Not part of the public interface."""
         self._followed: Member | None = None  # the member in the last event; `_follow` has been called for it
-        self._keys = KeyOwners(self.member, self._last_resort, lambda: self._joined.removal, self._is_starting)
+        self._keys = KeyOwners(self._owner, self._last_resort, self._why_no_owners, self._is_starting)
         self._keys.follow(kernel.id.name)  # outside a ring it owns all keys
         self._moves = KeyMoves(self._keys, self._listeners)
         kernel.events.on(LinkUp, self._listeners.notify)
@@ -336,6 +337,7 @@ class GossipRing:
         """Return the member that owns a key. With ``alive``, the first in preference order that is up and ready.
 
         Raises `EmptyRing` while this node is removed from its ring, and with ``alive`` if no member is up and ready.
+        After an automatic removal, all lookups instead keep the view from before it, until the node has joined again.
 
         While ``clusterkit start --app`` or a web lifespan runs a setup on this node, lookups here also count all
         members that are in their setups. A node that is leaving counts them if no other member is ready.
@@ -595,6 +597,19 @@ class GossipRing:
             raise UnknownNode(f"no member is named {name_of(node)!r}")
         return member
 
+    def _owner(self, name: str) -> Member | None:
+        """Return a member as the lookups see it.
+
+        After an automatic removal they keep the last view, as during the split or pause before it. That removal ends by
+        itself, so an error would only kill the tasks that follow the ring, and a ring of one would claim all keys.
+        """
+        if not (view := self._joined.last_view):
+            return self.member(name)
+        return replace(view[name], node=self._kernel.id) if name == self._kernel.id.name else view.get(name)
+
+    def _why_no_owners(self) -> str:
+        return "" if self._joined.last_view else self._joined.removal
+
     def _is_starting(self) -> bool:
         return self.own_metadata.meta.get(SETUP_KEY) is True
 
@@ -617,8 +632,8 @@ class GossipRing:
                 self._follow(event.member.name)
         self._listeners.notify(event)
 
-    def _refresh(self) -> None:
-        self._moves.after()
+    def _refresh(self, *, has_returned: bool = False) -> None:
+        self._moves.after(has_returned=has_returned)
         for name in self._keys.names | self.weights:
             self._follow(name)
 

@@ -94,18 +94,33 @@ async def test_nothing_is_routed_by_key_to_a_removed_member():
         assert ({counters.owner(key).name for key in KEYS}, len(peers.owners)) == ({"a", "b", "c"}, 1)
 
 
-async def test_a_lookup_after_an_automatic_removal_says_that_the_node_returns():
-    async def follow(ring):
-        async for _ in ring.events():
-            ring.find("key")
+@pytest.mark.parametrize("fault", ["split", "pause"])
+async def test_a_member_keeps_its_owners_from_an_automatic_removal_until_it_is_back(fault):
+    async with SimCluster(4, config=Config(auto_remove_after=10)) as sim:
+        node, seen, moves = sim["c"], [], []
+        await node.ring.update("c", weight=3)
+        await sim.settle()
+        before = [node.ring.find(key).name for key in KEYS]
 
-    async with SimCluster(3, config=Config(auto_remove_after=10)) as sim:
-        following = asyncio.create_task(follow(sim["c"].ring))
-        sim.partition(["a", "b"], ["c"])
+        def look(_):
+            if node.ring.removal:
+                owners = [node.ring.find(key) for key in KEYS]
+                is_own_id = all(owner == node.id for owner in owners if owner.name == "c")
+                seen.append(([owner.name for owner in owners], is_own_id, node.ring.quorum()))
+
+        for kind in (MemberRemoved, MemberJoined):
+            node.ring.on(kind, look)
+        node.ring.on(RingChanged, moves.append)
+        sim.partition(["a", "b", "d"], ["c"]) if fault == "split" else sim.pause("c")
         await asyncio.sleep(40)
-        sim.heal()
-        with pytest.raises(EmptyRing, match=r"joining again.*catch EmptyRing"):
-            await asyncio.wait_for(following, 30)
+        await sim["a"].ring.update("d", weight=5)
+        sim.heal() if fault == "split" else sim.resume("c")
+        await asyncio.sleep(30)
+
+        assert len(seen) > 1
+        assert seen == [(before, True, False)] * len(seen)
+        assert [node.ring.find(key) for key in KEYS] == [sim["a"].ring.find(key) for key in KEYS]
+        assert (len(moves[0].before), moves[-1].after.weights) == (4, sim["a"].ring.weights)
 
 
 async def test_members_that_return_together_do_not_share_the_keys_among_themselves():
@@ -125,7 +140,7 @@ async def test_members_that_return_together_do_not_share_the_keys_among_themselv
         async with asyncio.timeout(60):
             while not all(len(ring) == 2 for ring in rings):
                 await asyncio.sleep(0.1)
-        assert [(len(ring.snapshot()), ring.quorum()) for ring in rings] == [(0, False)] * 2
+        assert [(len(ring.snapshot()), ring.quorum()) for ring in rings] == [(5, False)] * 2
         sim.heal()
         await asyncio.sleep(30)
         assert [len(ring.snapshot()) for ring in rings] == [5, 5]

@@ -75,7 +75,7 @@ class Membership:
         self.ring = RingState(Writer(me.name, me.incarnation))
         self.settled = False  # a member has accepted this incarnation, or it began without seeds; never reset
         self.stopped: MembershipVerdict | None = None  # REMOVED or SUPERSEDED once it is out of the ring; never reset
-        self.will_return = False  # it has stopped for an automatic removal, so the node starts another run
+        self.last_view: dict[str, Member] = {}  # the members when it stopped for an automatic removal
         self._now = 0.0  # the time of the current step
         self._wall = wall
         self._is_restarting = False  # another run of this node is about to start; never reset
@@ -285,8 +285,10 @@ class Membership:
         self._effects.add(events.StartAgain(max(known, self.me.incarnation)))
 
     def _stop_run(self, verdict: MembershipVerdict, *, is_automatic: bool = False) -> None:
-        self.stopped, self.will_return = verdict, is_automatic
+        self.stopped = verdict
         me = self.members.get(self.me.name, Member(self.me))
+        if is_automatic:
+            self.last_view = {**self.members, me.name: me}
         for name in list(self.members):
             if name != self.me.name:
                 self._reconciler.unwatch(name, self._now)
