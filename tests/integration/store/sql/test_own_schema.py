@@ -178,6 +178,16 @@ async def test_a_dump_of_the_schema_is_found_in_a_new_database(site, postgres, r
     assert REFUSAL in await copy.visit_with(release)
 
 
+@pytest.mark.parametrize("first", ["node", "ddl"])
+async def test_a_new_site_joins_the_outbox_of_django_so_that_one_dump_has_all_tables(site, postgres, first):
+    site.sql("SET ROLE app; CREATE TABLE clusterkit_django_outbox (id text)")
+    if first == "ddl":
+        site.sql(ddl(role="app"))
+    await site.visit()
+    assert "clusterkit_entry" in postgres.run("pg_dump", "--table=clusterkit_*", site.name)
+    assert site.schemas() == ["public"]
+
+
 @pytest.mark.parametrize(
     ("before", "after"), [("public", "clusterkit"), ("", "staging"), ("clusterkit", ""), ("staging", "")]
 )

@@ -10,6 +10,9 @@ schema ``clusterkit``. So that schema stands in for ``public`` only if it is mar
 
 A role that is itself named ``clusterkit`` does not get the schema. It would come first in that role's search path, so
 the application's ``CREATE TABLE IF NOT EXISTS`` would hide its own tables in ``public`` behind empty ones.
+
+Nor does a site get it after Django has created the table of its outbox. That table matches the pattern of ``pg_dump``
+above, so the dump would succeed and have nothing else.
 """
 
 from clusterkit.services.store.sql.postgres.qualified import text_of
@@ -34,8 +37,9 @@ IS_DEFAULT = f"""EXISTS (
 _IS_UNCLAIMED = f"""current_schema() = 'public' AND current_user <> '{OWN_SCHEMA}' AND NOT EXISTS (
     SELECT FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
     WHERE nspname = '{OWN_SCHEMA}' OR (
-        nspname = ANY(current_schemas(false)) AND relkind = 'r'
-        AND relname IN ('clusterkit_meta', 'clusterkit_entry', 'clusterkit_change', 'clusterkit_request')
+        nspname = ANY(current_schemas(false)) AND relkind = 'r' AND relname IN (
+            'clusterkit_meta', 'clusterkit_entry', 'clusterkit_change', 'clusterkit_request', 'clusterkit_django_outbox'
+        )
     )
 )"""
 CLAIM = f"""DO $$ BEGIN
