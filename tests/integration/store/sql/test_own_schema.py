@@ -189,6 +189,20 @@ async def test_a_new_site_joins_the_outbox_of_django_so_that_one_dump_has_all_ta
 
 
 @pytest.mark.parametrize(
+    ("remedy", "visits"), [("DROP SCHEMA clusterkit CASCADE", 1), ("CREATE TYPE public.clusterkit_meta AS ()", 2)]
+)
+async def test_a_node_does_not_go_on_with_the_data_that_a_reset_of_public_has_missed(site, remedy, visits):
+    await site.visit()
+    site.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public AUTHORIZATION app;" + ddl())
+    with pytest.raises(ConfigError) as refused:
+        await site.visit()
+    assert remedy in str(refused.value)
+
+    site.sql(remedy)
+    assert [await site.visit(), await site.visit()] == [visits, visits + 1]
+
+
+@pytest.mark.parametrize(
     ("before", "after"), [("public", "clusterkit"), ("", "staging"), ("clusterkit", ""), ("staging", "")]
 )
 async def test_a_ring_does_not_start_empty_beside_its_data_unless_the_schema_says_so(site, before, after):

@@ -33,6 +33,11 @@ IS_DEFAULT = f"""EXISTS (
     AND (obj_description(oid, 'pg_namespace') IN ({_COMMENT}, {DEFAULT_AND_SEPARATE}) OR {HAS_TYPE})
 )"""
 """Whether the schema exists, and stands in for ``public``."""
+HAS_OUTLIVED_PUBLIC = f"(NOT {HAS_TYPE} AND to_regnamespace('public')::oid > to_regnamespace('{OWN_SCHEMA}')::oid)"
+"""Whether ``public`` was dropped with the type and created again, as by a script that resets the database.
+
+The type is also missing after the schema alone was restored into a new database, but ``public`` is then the older one.
+"""
 
 _IS_UNCLAIMED = f"""current_schema() = 'public' AND current_user <> '{OWN_SCHEMA}' AND NOT EXISTS (
     SELECT FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
@@ -52,7 +57,7 @@ IF NOT {IS_DEFAULT} AND {_IS_UNCLAIMED} THEN
         COMMENT ON SCHEMA {OWN_SCHEMA} IS {_COMMENT};
     END IF;
 END IF;
-IF {IS_DEFAULT} AND to_regclass('public.clusterkit_meta') IS NULL THEN
+IF {IS_DEFAULT} AND to_regclass('public.clusterkit_meta') IS NULL AND NOT {HAS_OUTLIVED_PUBLIC} THEN
     BEGIN
         CREATE TYPE public.clusterkit_meta AS ();
         COMMENT ON TYPE public.clusterkit_meta IS 'The tables of clusterkit are in the schema {OWN_SCHEMA}.';

@@ -30,6 +30,7 @@ from clusterkit.services.store.sql.postgres.functions import FORMER_LOCK, FUNCTI
 from clusterkit.services.store.sql.postgres.own_schema import (
     CLAIM,
     DEFAULT_AND_SEPARATE,
+    HAS_OUTLIVED_PUBLIC,
     HAS_TYPE,
     IS_DEFAULT,
     OWN_SCHEMA,
@@ -256,6 +257,12 @@ class Tables:
         if not creates and present.isdisjoint(_TABLE_NAMES):
             raise StoreError(
                 f"{self._url} has no tables of clusterkit in the schema {home!r}, so no member has used it"
+            )
+        if found.is_default and not named and await connection.raw.fetchval(f"SELECT {HAS_OUTLIVED_PUBLIC}"):
+            raise ConfigError(
+                f"the schema 'public' of {self._url} was dropped and created again, but the data of clusterkit is still"
+                f" in the schema {OWN_SCHEMA!r}. To start empty, also run DROP SCHEMA {OWN_SCHEMA} CASCADE. To keep"
+                " that data, run CREATE TYPE public.clusterkit_meta AS ()"
             )
         if self._ring is not None and found.others:
             await self._check_others(connection.raw, found)
