@@ -31,7 +31,7 @@ class Problem:
 
 
 REMEDIES = {
-    "members": "start these members, or `clusterkit remove NAME` if one will not return",
+    "members": "start these members; retire one with `clusterkit leave`, or `clusterkit remove NAME` if it is lost",
     "cluster": "start the other members, or correct this member's seeds",
     "database": "check that the database is running, and that these members can reach it and write to it",
     "certificates": "renew the certificates, and restart the members that do not reload them from files",
