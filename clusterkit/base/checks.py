@@ -48,7 +48,7 @@ def to_seconds(name: str, value: Duration) -> float:
     """Return any duration in seconds, also a negative or infinite one."""
     if isinstance(value, timedelta):
         return value.total_seconds()
-    if not isinstance(value, int | float | Real):
+    if not isinstance(value, (int, float, Real)):
         raise ConfigError(f"{name} is {value!r:.80}: it must be a number of seconds or a timedelta")
     return value
 

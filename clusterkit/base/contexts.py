@@ -106,7 +106,7 @@ def _has_passed(error: BaseException | None, raised: BaseException, trace: Trace
 
     A generator turns the exceptions that end an iteration into a `RuntimeError` (PEP 479).
     """
-    is_stop = isinstance(error, StopIteration | StopAsyncIteration)
+    is_stop = isinstance(error, (StopIteration, StopAsyncIteration))
     if error is None or not (
         raised is error or (is_stop and type(raised) is RuntimeError and raised.__cause__ is error)
     ):

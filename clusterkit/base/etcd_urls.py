@@ -29,7 +29,7 @@ def parse_etcd_urls(given: object) -> EtcdUrls:
     EtcdUrls(endpoints=('http://one:2379', 'http://two:2379'), user='app', password='p@ss')
     """
     endpoints, logins = [], set()
-    for text in given if isinstance(given, list | tuple) else [given]:
+    for text in given if isinstance(given, (list, tuple)) else [given]:
         if not isinstance(text, str):
             raise _invalid("None" if text is None else f"of type {type(text).__name__}")
         for url in filter(None, _SEPARATOR.split(text.strip().rstrip(","))):

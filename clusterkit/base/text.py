@@ -35,7 +35,7 @@ def quoted(value: object) -> str:
     >>> quoted("ada"), len(quoted(bytes(1_000)))
     ("'ada'", 80)
     """
-    if isinstance(value, str | bytes | bytearray) and len(value) > _QUOTED:
+    if isinstance(value, (str, bytes, bytearray)) and len(value) > _QUOTED:
         value = value[:_QUOTED]
     return repr(value)[:_QUOTED]
 

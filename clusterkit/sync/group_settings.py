@@ -94,7 +94,7 @@ def normalized(settings: Settings) -> dict[str, Any]:
         raise ConfigError(f"unknown setting {unknown[0]!r}: a node takes {', '.join(known)}{advice}")
     given: dict[str, Any] = {}
     for key, value in settings.items():
-        if isinstance(value, list | tuple | Iterator):
+        if isinstance(value, (list, tuple, Iterator)):
             given[key] = list(value)
         else:
             given[key] = os.fspath(value) if isinstance(value, os.PathLike) and key != "cookie" else value

@@ -72,7 +72,7 @@ class History:
             result = await work
             outcome, error = "ok", ""
         except Exception as caught:  # noqa: BLE001 - every error is evidence
-            outcome = "failed" if isinstance(caught, CallError | NoQuorum) and caught.executed == "no" else "unknown"
+            outcome = "failed" if isinstance(caught, (CallError, NoQuorum)) and caught.executed == "no" else "unknown"
             error = f"{type(caught).__name__}: {caught}"
         finally:
             del self._pending[number]

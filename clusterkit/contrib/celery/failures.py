@@ -50,7 +50,7 @@ def add_note(raised: Exception) -> None:
 
 
 def _if_shown(argument: object, text: str) -> object:
-    if argument is None or isinstance(argument, int | float) or repr(argument) in text or str(argument) in text:
+    if argument is None or isinstance(argument, (int, float)) or repr(argument) in text or str(argument) in text:
         return argument
     return b"..." if isinstance(argument, bytes) else "..."
 

@@ -89,7 +89,7 @@ def exception_classes(given: Any) -> tuple[type[BaseException], ...]:
 
 def check_retries(number: Any) -> int | None:
     """Return ``max_retries`` as a whole number, or None for no limit. Raises `ConfigError`."""
-    if number is None or (isinstance(number, int | float) and number >= 0):
+    if number is None or (isinstance(number, (int, float)) and number >= 0):
         return None if number in (None, inf) else int(number)
     raise ConfigError(f"max_retries is {number!r:.80}: it must be 0 or more, or None for no limit")
 

@@ -57,6 +57,6 @@ def seconds_until(value: Any, option: str) -> float:
         value = moment(value, option) - datetime.now(UTC)
     if isinstance(value, timedelta):
         return value.total_seconds()
-    if not isinstance(value, int | float):
+    if not isinstance(value, (int, float)):
         raise TypeError(f"{option} is {value!r:.80}: it must be a number of seconds")
     return int(value) if isinstance(value, int) else value  # a task may pass ``default_retry_delay`` to ``randint``

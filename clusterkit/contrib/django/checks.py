@@ -77,7 +77,7 @@ def check_paths(**_: Any) -> list[Any]:
         if isinstance(url := options.get("database"), str) and (match := _RELATIVE_URL.fullmatch(url.strip())):
             paths["database", url] = f'f"sqlite:///{{BASE_DIR}}/{match[1]}"'
         folder = options.get("state_dir")
-        if isinstance(folder, str | os.PathLike) and folder and not Path(folder).is_absolute():
+        if isinstance(folder, (str, os.PathLike)) and folder and not Path(folder).is_absolute():
             paths["state_dir", os.fspath(folder)] = f'BASE_DIR / "{folder}"'
     return [
         checks.Error(
@@ -99,10 +99,10 @@ def problems_of_setting(*, only_invalid: bool = False) -> list[str]:
     if not isinstance(given.get("all_jobs", False), bool):
         problems.append("CLUSTERKIT['all_jobs'] must be True or False")
     modules = given.get("modules", [])
-    if not isinstance(modules, list | tuple) or not all(isinstance(name, str) and name for name in modules):
+    if not isinstance(modules, (list, tuple)) or not all(isinstance(name, str) and name for name in modules):
         problems.append("CLUSTERKIT['modules'] must be a list of the names of modules, such as ['shop.mail']")
     queues = given.get("queues", [])
-    if not isinstance(queues, list | tuple) or not all(map(is_queue_name, queues)):
+    if not isinstance(queues, (list, tuple)) or not all(map(is_queue_name, queues)):
         problems.append("CLUSTERKIT['queues'] must be a list of the names of queues, such as ['urgent']")
     if only_invalid:
         return problems

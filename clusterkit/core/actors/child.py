@@ -70,7 +70,7 @@ class Child(Generic[A_co]):
         if self.backoff is None:
             return None
         what = f"backoff of child {self.shown!r}"
-        if isinstance(self.backoff, tuple | list) and len(self.backoff) == 2:
+        if isinstance(self.backoff, (tuple, list)) and len(self.backoff) == 2:
             first, longest = (check_seconds(what, delay) for delay in self.backoff)
             if first <= longest:
                 return first, longest

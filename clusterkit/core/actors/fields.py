@@ -41,7 +41,7 @@ def plain_defaults(cls: type, reserved: Collection[str]) -> dict[str, Callable[[
     for name, hint in hints_of(cls, names_in(cls)).items():
         if name.startswith("_") or name in reserved or is_constant(hint):
             continue
-        is_container = isinstance(getattr(cls, name, None), list | dict | set)
+        is_container = isinstance(getattr(cls, name, None), (list, dict, set))
         if is_container or (not hasattr(cls, name) and _is_plain_data(get_origin(hint) or hint)):
             with suppress(Exception):
                 make = default_of(cls, name, hint)

@@ -72,7 +72,7 @@ def log_unsendable[R](replies: Replies[R], name: str, method: Any) -> Replies[R]
     for error in replies.failed.values():
         if isinstance(error, UnsupportedPayload) and error.executed == "no" and not replies.ok:
             raise error
-        if isinstance(error, UnsupportedPayload | MessageTooLarge):
+        if isinstance(error, (UnsupportedPayload, MessageTooLarge)):
             target = f"{name}.{getattr(method, '__name__', method)}"
             text = "a multicall or abcast to %s could not send a value: %s (the `failed` of its result has the errors)"
             warn_once(logger, text, target, str(error), key=target)
@@ -93,7 +93,7 @@ def named_on(host: Host, nodes: Iterable[NodeId | str], name: str) -> Iterator[t
     """
     check_type("name", name, str, "the name of an actor")
     check_type("nodes", nodes, Iterable | NodeId, "a list of nodes")
-    if isinstance(nodes, str | NodeId):
+    if isinstance(nodes, (str, NodeId)):
         raise ArgumentError(f"nodes must be a list, for example [{str(nodes)!r}]")
     for node in nodes:
         member = peer_id(host.kernel, node) or host.kernel.id

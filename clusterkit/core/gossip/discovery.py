@@ -131,7 +131,7 @@ def parse_peer(node: NodeLike) -> Seed:
     try:
         return parse_seed(str(node))
     except AddressError:
-        if isinstance(node, NodeId | str):
+        if isinstance(node, (NodeId, str)):
             raise
     raise AddressError(f"an address is a str like 'host:port', or a node's `id`, not {type(node).__name__}: {node!r}")
 
@@ -144,7 +144,7 @@ def check_seeds(seeds: Seeds) -> Seeds:
 
 
 def _listed(seeds: object) -> list[str]:
-    if isinstance(seeds, str | bytes):
+    if isinstance(seeds, (str, bytes)):
         raise ConfigError(f"seeds must be a list of addresses, not one {type(seeds).__name__}: [{seeds!r}]")
     if not isinstance(seeds, Iterable):
         raise ConfigError(f"seeds must be a list of addresses, or a callable that returns one, not {seeds!r}")

@@ -242,7 +242,7 @@ class MembershipDriver:
 
         Return None for any other piece, and for the acknowledgement of a piece.
         """
-        if not isinstance(message, Piece | GotPiece):
+        if not isinstance(message, (Piece, GotPiece)):
             return message
         pieces = self._pieces.setdefault(link.peer.name, LargeMessages())
         if isinstance(message, GotPiece):

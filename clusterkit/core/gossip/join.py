@@ -530,7 +530,7 @@ class JoinedRing:
     def _carry_out(self, effect: Effect) -> None:
         match effect:
             case events.Notify(event=event):
-                if isinstance(event, MemberLeft | MemberRemoved):
+                if isinstance(event, (MemberLeft, MemberRemoved)):
                     self._member_gone(event.member)
                 self._check_return()
                 self._notify(event)

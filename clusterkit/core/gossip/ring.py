@@ -281,7 +281,7 @@ class GossipRing:
         return self.member(node) is not None
 
     def __contains__(self, node: object) -> bool:
-        return isinstance(node, NodeId | str) and self.has(node)
+        return isinstance(node, (NodeId, str)) and self.has(node)
 
     def __len__(self) -> int:
         running = self._joined.membership

@@ -105,7 +105,7 @@ class SeedTable:
         report = SeedReport(address.shown, machine_of(address.host, address.port), SeedState.UNKNOWN, problem)
         if record.is_own or is_member:
             return report._replace(state=SeedState.MEMBER)
-        if isinstance(record.refusal, AuthFailed | EncryptionRequired):
+        if isinstance(record.refusal, (AuthFailed, EncryptionRequired)):
             is_late = not record.was_rejected_early
             differs = isinstance(record.refusal, EncryptionRequired)
             return report._replace(state=SeedState.REJECTS, is_late=is_late, has_other_encryption=differs)
@@ -182,7 +182,7 @@ class SeedTable:
         record = self._records[address]
         record.refusal = error
         record.refusal_rank = record.refusal_rank or next(self._ranks)
-        if is_early and isinstance(error, AuthFailed | EncryptionRequired):
+        if is_early and isinstance(error, (AuthFailed, EncryptionRequired)):
             record.was_rejected_early = True
 
     def clear_refusal(self, address: SeedAddress) -> None:

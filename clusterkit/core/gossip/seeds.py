@@ -194,7 +194,7 @@ class SeedDialer:
     def is_outside(self, seed: str) -> bool:
         """Return whether the node at a seed has answered that it is in no ring, or in another one."""
         return any(
-            one.text == seed and isinstance(error, NotInRing | WrongRing) for one, error in self.table.outcomes.items()
+            one.text == seed and isinstance(error, (NotInRing, WrongRing)) for one, error in self.table.outcomes.items()
         )
 
     @property
@@ -489,7 +489,7 @@ class SeedDialer:
 
         # A member that only the database lists may be out of reach by design, so its refusal must not end the join.
         origins = {source.origin for source in self._sources if address in source.found.addresses}
-        is_binding = _is_unfit_ring(error) or isinstance(error, OldIncarnation | CrossedDials)
+        is_binding = _is_unfit_ring(error) or isinstance(error, (OldIncarnation, CrossedDials))
         if origins == {Origin.DATABASE} and not is_binding:
             error = ConnectionError(why_unreached(error))
 

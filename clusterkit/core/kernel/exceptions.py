@@ -249,7 +249,7 @@ def as_inner_call[E: BaseException](error: E) -> E:
 
     If a nested call has raised such an error, the outer caller could mistake it for the failure of its own call.
     """
-    return after_start(error) if issubclass(type(error), CallError | TypeError) else error
+    return after_start(error) if issubclass(type(error), (CallError, TypeError)) else error
 
 
 def after_start[E: BaseException](error: E) -> E:
@@ -264,7 +264,7 @@ def after_start[E: BaseException](error: E) -> E:
         if all(map(is_, members, group["exceptions"], strict=False)):
             return error
         own = make(kind, (group["message"], members), state_of(error))
-    elif issubclass(kind, OperationError | TypeError) and dict_of(error).get("executed") == "no":
+    elif issubclass(kind, (OperationError, TypeError)) and dict_of(error).get("executed") == "no":
         own = make(kind, args_of(error), state_of(error))
     else:
         return error

@@ -104,7 +104,7 @@ class deadline:  # noqa: N801 - used like a function
     def __init__(self, seconds: Duration) -> None:
         if isinstance(seconds, timedelta):
             seconds = seconds.total_seconds()
-        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not seconds >= 0:
+        if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not seconds >= 0:
             raise ConfigError(f"deadline({seconds!r}): it must be a number of seconds, not negative")
         self._seconds = seconds
         self._token: Token[Request | Bounded | None] | None = None

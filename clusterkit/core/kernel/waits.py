@@ -140,4 +140,4 @@ def _blocks_of(call: SuspendedCall, limit: float) -> Iterator[Waiting]:
 
 
 def _is_short(timeout: object, limit: float) -> bool:
-    return isinstance(timeout, int | float) and timeout < limit
+    return isinstance(timeout, (int, float)) and timeout < limit

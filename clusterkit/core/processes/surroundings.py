@@ -81,7 +81,7 @@ def _picklable(value: Any, depth: int) -> Any:
         return value
     if depth and isinstance(value, dict):
         return {_picklable(key, 0): _picklable(item, depth - 1) for key, item in value.items()}
-    if depth and isinstance(value, list | tuple):
+    if depth and isinstance(value, (list, tuple)):
         items = [_picklable(item, depth - 1) for item in value]
         return items if isinstance(value, list) else tuple(items)
     return text_or_type(value)

@@ -410,7 +410,7 @@ class Links:
         try:
             stream, _ = await self._dial(host, port, None, lambda: None, self.probes)
         except JoinError as error:
-            if isinstance(error, AuthFailed | WrongDatabase):  # the dial itself gets any other refusal too
+            if isinstance(error, (AuthFailed, WrongDatabase)):  # the dial itself gets any other refusal too
                 raise
         else:
             stream.abort()

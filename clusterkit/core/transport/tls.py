@@ -339,7 +339,7 @@ def _reason(error: OSError) -> str:
         return f"its certificate is not accepted ({error.verify_message})"
     if "ALERT" in reason:
         return f"it refused this side ({reason.partition('ALERT_')[2].replace('_', ' ').lower()})"
-    if isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ConnectionResetError | BrokenPipeError):
+    if isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionResetError, BrokenPipeError)):
         return "it closed the connection; does it use TLS?"
     if isinstance(error, ssl.SSLError):
         return f"{reason.replace('_', ' ').lower() or error}; does it use TLS, and this version?"

@@ -187,7 +187,7 @@ class _Compiler:
 
     def _literal(self, kind: type, values: tuple[Any, ...]) -> Codec:
         codec = self.codec(kind)
-        if isinstance(codec, PlainCodec | EnumCodec):  # other codecs may be shared
+        if isinstance(codec, (PlainCodec, EnumCodec)):  # other codecs may be shared
             codec.literals = tuple(value for value in values if type(value) is kind)
         return codec
 

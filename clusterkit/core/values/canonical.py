@@ -21,7 +21,7 @@ def canonical(value: Any) -> str:
         return f"{tag!a}({canonical(content)})"
     if isinstance(value, dict):
         return _pairs(value.items())
-    if isinstance(value, list | tuple):
+    if isinstance(value, (list, tuple)):
         return f"[{','.join(map(canonical, value))}]"
     return ascii(int(value) if isinstance(value, float) and value.is_integer() else value)
 

@@ -88,4 +88,4 @@ def _classes(value: Any) -> Any:
     """Return the class of a value, with the classes in a list, a tuple or a dict."""
     if isinstance(value, dict):
         return type(value), [*map(_classes, value.items())]
-    return (type(value), [*map(_classes, value)]) if isinstance(value, list | tuple) else type(value)
+    return (type(value), [*map(_classes, value)]) if isinstance(value, (list, tuple)) else type(value)

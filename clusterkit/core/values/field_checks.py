@@ -110,7 +110,7 @@ def class_check(kind: Any, allows_class: Callable[[type], bool]) -> Check:
         return _plain_check(kind)
     if kind in _BARE:
         return CONTAINER_CHECKS[kind](_BARE[kind], [_anything])
-    if issubclass(kind, Enum) and issubclass(kind, int | str) and not issubclass(kind, Flag):
+    if issubclass(kind, Enum) and issubclass(kind, (int, str)) and not issubclass(kind, Flag):
         return _enum_check(kind)
     if allows_class(kind):
         return _instance_check(kind, (kind,))
@@ -238,7 +238,7 @@ def _set_check(args: tuple[Any, ...], checks: list[Check]) -> Check:
     check_one, expected = checks[0], f"a set of {_named(part)}"
 
     def check(value: Any) -> Any:
-        if not isinstance(value, set | frozenset):
+        if not isinstance(value, (set, frozenset)):
             raise _unlike(expected, value)
         return type(value)(map(check_one, value))
 

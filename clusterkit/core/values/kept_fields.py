@@ -121,11 +121,11 @@ def _fields_text(owner: Any) -> str:
 
 def _is_distinctive(value: Any) -> bool:
     """Return whether two objects can share ``value``, by identity, only if one has copied it from the other."""
-    if isinstance(value, str | bytes | tuple | frozenset):
+    if isinstance(value, (str, bytes, tuple, frozenset)):
         return len(value) > 1 and not isinstance(value, Enum)
     if type(value) is int:
         return abs(value) > _LARGEST_SHARED
-    return not (value is None or isinstance(value, bool | Enum))
+    return not (value is None or isinstance(value, (bool, Enum)))
 
 
 def _objects_in(value: Any, place: Place) -> Iterator[tuple[Any, Place]]:
@@ -141,7 +141,7 @@ def _objects_in(value: Any, place: Place) -> Iterator[tuple[Any, Place]]:
             yield from _objects_in(node.value, place)
     elif isinstance(value, dict):
         parts = value.items()
-    elif isinstance(value, list | tuple):
+    elif isinstance(value, (list, tuple)):
         parts, place = enumerate(value), None
     for step, part in parts:
         yield from _objects_in(part, None if place is None else (*place, step))

@@ -84,7 +84,7 @@ def _parts_of(field: Any) -> Iterator[Any]:
 
 
 def _inside(kind: Any) -> Iterable[Any]:
-    if isinstance(kind, type) and issubclass(kind, dict | tuple):
+    if isinstance(kind, type) and issubclass(kind, (dict, tuple)):
         return get_type_hints(kind, include_extras=True).values()
     return [kind.__value__] if is_alias(kind) else []
 

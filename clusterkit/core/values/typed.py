@@ -320,7 +320,7 @@ def _check_nothing_dropped(plain: Any, value: Any) -> None:
     elif type(plain) is dict and isinstance(value, dict):
         for key, item in zip(plain, value.values(), strict=False):  # the keys may have been converted, or reordered
             _check_nothing_dropped(plain[key], value.get(key, item))
-    elif type(plain) is list and isinstance(value, list | tuple | set | frozenset):
+    elif type(plain) is list and isinstance(value, (list, tuple, set, frozenset)):
         for part, item in zip(plain, value, strict=False):
             _check_nothing_dropped(part, item)
 
@@ -330,7 +330,7 @@ def _check_resolved(annotation: Any) -> None:
     problems = [
         text
         for codec in map(codec_of, walk(annotation, _sent_hints_in))
-        if isinstance(codec, DataclassCodec | NamedTupleCodec | TypedDictCodec)
+        if isinstance(codec, (DataclassCodec, NamedTupleCodec, TypedDictCodec))
         for name, text in unresolved_in(codec.kind, names_in(codec.kind)).items()
         if not isinstance(codec, DataclassCodec) or name in codec.record.names
         if not _is_plain_collection(codec.kind, name)

@@ -129,7 +129,7 @@ def prepare_cookies(cookies: str | bytes | Sequence[str | bytes]) -> tuple[bytes
     keys. Raises `ConfigError` if there is no cookie, more than four, or one shorter than 16 bytes. The error message
     never contains the cookie.
     """
-    several = [cookies] if isinstance(cookies, str | bytes) else cookies
+    several = [cookies] if isinstance(cookies, (str, bytes)) else cookies
     if not isinstance(several, Sequence):
         raise ConfigError(f"a cookie must be a str or bytes, not {type(cookies).__name__}")
     if not 1 <= len(several) <= MAX_COOKIES:
@@ -138,7 +138,7 @@ def prepare_cookies(cookies: str | bytes | Sequence[str | bytes]) -> tuple[bytes
 
 
 def _cookie_bytes(cookie: str | bytes) -> bytes:
-    if not isinstance(cookie, str | bytes):
+    if not isinstance(cookie, (str, bytes)):
         raise ConfigError(f"a cookie must be a str or bytes, not {type(cookie).__name__}")
     try:
         raw = cookie.encode() if isinstance(cookie, str) else cookie

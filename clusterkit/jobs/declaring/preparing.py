@@ -66,7 +66,7 @@ class Keys(NamedTuple):
 
 def check_call(args: object, kwargs: object, options: Iterable[str], known: Sequence[str]) -> None:
     """Raise `TypeError` unless ``args`` is a list or tuple, ``kwargs`` is a mapping, and all options are ``known``."""
-    if not isinstance(args, list | tuple) or not isinstance(kwargs, Mapping):
+    if not isinstance(args, (list, tuple)) or not isinstance(kwargs, Mapping):
         raise TypeError(f"args is {args!r:.80} and kwargs is {kwargs!r:.80}: they must be a list or tuple and a dict")
     for option in options:
         if option not in known:

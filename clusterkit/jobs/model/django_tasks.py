@@ -16,7 +16,7 @@ _MAX_PATH = 200  # characters
 
 def task_in(name: str, args: Any) -> str:
     """Return the path of the task that a job with these arguments runs; empty if it is an ordinary job."""
-    is_task = name.startswith(PREFIX) and isinstance(args, list | tuple) and [*map(type, args[:4])] == _SHAPE
+    is_task = name.startswith(PREFIX) and isinstance(args, (list, tuple)) and [*map(type, args[:4])] == _SHAPE
     return str(args[0][:_MAX_PATH]) if is_task else ""
 
 

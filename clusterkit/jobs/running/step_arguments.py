@@ -85,7 +85,7 @@ def repeat_changes(stored: Step, arguments: list[Any], unpack: Callable[[], Any]
             continue
 
         result = unpack() if stored.result else None
-        for part in (result, *result) if isinstance(result, tuple | list) else (result,):
+        for part in (result, *result) if isinstance(result, (tuple, list)) else (result,):
             if _digest(part) == after:
                 _overwrite(argument, part)
         if _digest(argument) != after:
@@ -96,9 +96,9 @@ def repeat_changes(stored: Step, arguments: list[Any], unpack: Callable[[], Any]
 
 
 def _overwrite(target: Any, source: Any) -> None:
-    if isinstance(target, list | deque | bytearray | dict | set):
+    if isinstance(target, (list, deque, bytearray, dict, set)):
         target.clear()
-        (target.update if isinstance(target, dict | set) else target.extend)(source)
+        (target.update if isinstance(target, (dict, set)) else target.extend)(source)
     elif not isinstance(target, tuple):
         for name in field_names(type(target)):
             if _digest(value := getattr(source, name, None)) != _digest(getattr(target, name, None)):
@@ -158,9 +158,9 @@ def _describe(value: Any, long: dict[int, tuple[Any, str]]) -> str:
             fields.append(_text(extra, long))
         return f"{kind.__name__}({', '.join(fields)})"
 
-    if issubclass(kind, set | frozenset):
+    if issubclass(kind, (set, frozenset)):
         return "{" + ", ".join(sorted([_text(part, long) for part in value])) + "}"
-    if issubclass(kind, bytes | bytearray):
+    if issubclass(kind, (bytes, bytearray)):
         return sha256(value).hexdigest()
     return ascii(str(value)) if issubclass(kind, (_WITH_TEXT, _loaded("pydantic.networks", "AnyUrl"))) else _OTHER
 

@@ -126,7 +126,7 @@ class Packer:
                     self._room -= size
                     return packed
         lost.append(name)
-        if isinstance(value, str | bytes):
+        if isinstance(value, (str, bytes)):
             return _tagged(value[: _MAX_TEXT if self._room > 0 else 80])
         packed = pack_remains(value, error)
         if (size := len(encode(packed))) > self._room:

@@ -75,7 +75,7 @@ def pack_remains(value: Any, error: BaseException) -> list[Any]:
     numbers = {}
     with suppress(Exception):
         public = ((key, part) for key, part in vars(value).items() if key.isidentifier() and key[0] != "_")
-        numbers = {key: add_tags(part) for key, part in public if part is None or isinstance(part, int | float)}
+        numbers = {key: add_tags(part) for key, part in public if part is None or isinstance(part, (int, float))}
     packed = ["remains", type(value).__qualname__, numbers]
     with suppress(Exception):
         if _headers_of(error) is value:

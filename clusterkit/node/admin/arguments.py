@@ -19,7 +19,7 @@ def show(value: object) -> str:
     >>> show("x" * 100)
     "'xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx'..."
     """
-    if isinstance(value, str | bytes):
+    if isinstance(value, (str, bytes)):
         return repr(value[:_SHOWN]) + ("..." if len(value) > _SHOWN else "")
     return repr(value) if isinstance(value, int | float | bool | None) else f"a {type(value).__name__}"
 
@@ -35,7 +35,7 @@ def checked_text(value: Any, what: str, limit: int = 512) -> str:
 
 def checked_texts(values: Any, what: str, limit: int = MAX_NAMES) -> list[str]:
     """Return ``values`` as a list. Raises `ConfigError` unless it is a list or tuple of at most ``limit`` strs."""
-    if not isinstance(values, list | tuple):
+    if not isinstance(values, (list, tuple)):
         raise ConfigError(f"{what} is {show(values)}: it must be a list of strs")
     if len(values) > limit:
         raise ConfigError(f"{what} has {len(values)} entries: the maximum is {limit}")
@@ -62,6 +62,6 @@ def checked_wait(value: Any, what: str, limit: float) -> float:
     >>> checked_wait(10, "wait", 4.0)
     4.0
     """
-    if isinstance(value, bool) or not isinstance(value, int | float) or not value >= 0:
+    if isinstance(value, bool) or not isinstance(value, (int, float)) or not value >= 0:
         raise ConfigError(f"{what} is {show(value)}: it must be a non-negative number of seconds")
     return float(min(value, limit))

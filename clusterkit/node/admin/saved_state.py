@@ -73,7 +73,7 @@ def readable(tree: Any) -> Any:
 
 def _set(node: Tagged) -> list[Any]:
     items = readable(node.value)
-    is_ordered = all(isinstance(item, int | float) for item in items) or all(isinstance(item, str) for item in items)
+    is_ordered = all(isinstance(item, (int, float)) for item in items) or all(isinstance(item, str) for item in items)
     return sorted(items) if is_ordered else sorted(items, key=json.dumps)
 
 

@@ -190,5 +190,5 @@ async def _has_stopped_waiting(node: Host, on: str, server: str, deadline: float
 
 def describe_failure(error: Exception) -> CallReport:
     """Describe why a call failed, and whether its handler may have run."""
-    executed = getattr(error, "executed", "maybe") if isinstance(error, CallError | TypeError) else "maybe"
+    executed = getattr(error, "executed", "maybe") if isinstance(error, (CallError, TypeError)) else "maybe"
     return {"ok": False, "error": type(error).__name__, "message": str(error), "executed": executed}

@@ -111,7 +111,7 @@ class StoreCommands:
             await self._stores.acknowledge_losses()
             return {}
         for name, kind in (("partitions", int), ("members", str), ("replicas", str)):
-            if not isinstance(options[name], list | tuple) or not all(type(item) is kind for item in options[name]):
+            if not isinstance(options[name], (list, tuple)) or not all(type(item) is kind for item in options[name]):
                 raise ConfigError(
                     f"{name} is {show(options[name])}: it must be a list, as returned by the plan command"
                 )

@@ -274,7 +274,7 @@ class Connector:
         )
         message = f"cannot connect to {self._target}: {reasons}"
         refusals = sorted((e for e in failures.values() if isinstance(e, JoinError)), key=lambda e: not e.retryable)
-        unchecked = [e for e in failures.values() if isinstance(e, ConfigError | StoreError | NoQuorum)]
+        unchecked = [e for e in failures.values() if isinstance(e, (ConfigError, StoreError, NoQuorum))]
         if unchecked and not refusals:
             return unchecked[0]  # the cause is then the database, not the members
         failure = type(refusals[0])(message) if refusals else unreachable(message)
@@ -508,5 +508,5 @@ def _amend(error: OperationError, operation: str, *, is_in_doubt: bool, is_late:
     """Change the error of the last attempt so that it describes the whole request, with all its attempts."""
     if is_in_doubt:
         error.executed = "maybe"
-    if is_late and isinstance(error, TimeoutError | NodeDown):
+    if is_late and isinstance(error, (TimeoutError, NodeDown)):
         error.args = (f"the deadline passed before {operation!r} was sent: {TIME_WAS_UP}",)

@@ -114,4 +114,4 @@ class StreamPoller:
 
 
 def _may_pass(error: Exception | None) -> bool:
-    return isinstance(error, CallError | NoQuorum) and not isinstance(error, MessageTooLarge | NoSuchMethod)
+    return isinstance(error, (CallError, NoQuorum)) and not isinstance(error, (MessageTooLarge, NoSuchMethod))

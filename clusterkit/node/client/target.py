@@ -222,7 +222,7 @@ class OneMember(Target):
 
 def _group_seeds(seeds: Seeds, variables: Variables) -> Seeds:
     seeds = seeds or [seed for part in (variables.get("SEEDS") or "").split(",") if (seed := part.strip())]
-    if isinstance(seeds, Iterable) and not isinstance(seeds, str | bytes):
+    if isinstance(seeds, Iterable) and not isinstance(seeds, (str, bytes)):
         seeds = [with_port(seed) for seed in seeds]
     return check_seeds(seeds)
 

@@ -205,7 +205,7 @@ class ClientTopics:
                 await self._connector.request("topic.publish_nowait", partial(self._rows, batch))
             except CallError as error:
                 self._failure, self._is_behind = str(error), True
-                if error.executed != "no" or not isinstance(error, NodeDown | CallTimeout | MailboxFull):
+                if error.executed != "no" or not isinstance(error, (NodeDown, CallTimeout, MailboxFull)):
                     logger.warning(_MAY_BE_LOST, len(batch), one_line(str(error)))
                     self._note_doubt(None)
                     break

@@ -93,7 +93,7 @@ def check_cookies(origin: str, cookies: object) -> None:
 
     Bytes are not judged, because the content of a file is passed on as bytes.
     """
-    for cookie in cookies if isinstance(cookies, list | tuple) else [cookies]:
+    for cookie in cookies if isinstance(cookies, (list, tuple)) else [cookies]:
         if isinstance(cookie, str) and is_reference(cookie):
             raise ConfigError(
                 f"{origin} looks like a path or an unexpanded variable, but that text itself would be the secret, and"

@@ -253,7 +253,7 @@ def _find_ring(
     for seeds without a ring.
     """
     if seeds:
-        listed = repr(seeds) if isinstance(seeds, list | tuple) else "seeds"
+        listed = repr(seeds) if isinstance(seeds, (list, tuple)) else "seeds"
         raise ConfigError(
             f"Node(seeds=...) is for a group, such as Node('chat', seeds=...). {address!r} also needs the name of a"
             f" ring: remove seeds=, open the node, and write `await node.ring.join('my-ring', {listed})`"
@@ -288,7 +288,7 @@ def find_cookies(
         origin = variables.origin("COOKIE_FILE")
         files = tuple(filter(None, (variables.get("COOKIE_FILE") or "").split(os.pathsep)))
     else:
-        listed = cookie if isinstance(cookie, list | tuple) else [cookie]
+        listed = cookie if isinstance(cookie, (list, tuple)) else [cookie]
         origin, files = "cookie", tuple(os.fspath(item) for item in listed if isinstance(item, os.PathLike))
         if not files or len(files) < len(listed):
             check_cookies("the argument cookie=", listed)

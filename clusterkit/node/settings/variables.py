@@ -120,7 +120,7 @@ class Variables:
             if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
                 raise ConfigError(f"{origin} must be a list of strings")
             value = _SEPARATORS[name].join(value)
-        if isinstance(value, bool) or not isinstance(value, str | int | float):
+        if isinstance(value, bool) or not isinstance(value, (str, int, float)):
             raise ConfigError(f"{origin} must be a string")
         rival = {"cookie-file": "COOKIE", "address": "GROUP", "group": "ADDRESS"}.get(name, "")
         if value != "" and self.origin(rival) != PREFIX + rival:  # the environment overrides the file

@@ -358,7 +358,7 @@ class CacheGroup(Generic[V]):
 
         ``timeout`` is for all keys together. Raises `ConfigError` for an invalid key, and `UsageError` after `aclose`.
         """
-        if isinstance(keys, str | bytes):
+        if isinstance(keys, (str, bytes)):
             raise ConfigError(f"keys must be a list, for example [{keys!r}]")
         wanted = list(dict.fromkeys(checked_key(key) for key in keys))
         deadline, found, came = self._deadline(timeout), Found(), dict[str, Any]()

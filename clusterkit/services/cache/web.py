@@ -242,7 +242,7 @@ def _text(raw: bytes, what: str) -> str:
 
 def _represent(value: Any) -> tuple[bytes, str]:
     """Return the body and content type of a value."""
-    if isinstance(value, bytes | bytearray | memoryview):
+    if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value), "application/octet-stream"
     if isinstance(value, str):
         return value.encode(), "text/plain; charset=utf-8"
@@ -255,7 +255,7 @@ def _is_json(value: Any) -> bool:
     """Return whether JSON can carry the whole value without changing it."""
     if isinstance(value, dict):
         return all(isinstance(key, str) for key in value) and all(map(_is_json, value.values()))
-    if isinstance(value, list | tuple):
+    if isinstance(value, (list, tuple)):
         return all(map(_is_json, value))
     if isinstance(value, float):
         return -inf < value < inf

@@ -51,7 +51,7 @@ class Idempotency:
         parts = given if isinstance(given, tuple) and given else (given,)
         if given is None:
             parts = ()
-        if not all(isinstance(part, str | int | UUID) and type(part) is not bool and part != "" for part in parts):
+        if not all(isinstance(part, (str, int, UUID)) and type(part) is not bool and part != "" for part in parts):
             text = "it must be None, text that is not empty, a whole number, a UUID, or a tuple of the last three"
             raise errors.ArgumentError(f"the id of a call is {given!r:.80}: {text}")
         self.parts, self.keep, self.compare = [*map(str, parts)], check_timeout(keep, "keep"), compare

@@ -136,7 +136,7 @@ def check_text(text: Any, what: str) -> str:
 
 def check_requirements(requirements: Iterable[str]) -> tuple[str, ...]:
     """Return the requirements without duplicates, in order; raises `ConfigError`."""
-    if isinstance(requirements, str | bytes) or not isinstance(requirements, Iterable):
+    if isinstance(requirements, (str, bytes)) or not isinstance(requirements, Iterable):
         raise ConfigError(f"requirements must be a list of resources, such as [{requirements!r}], not {requirements!r}")
     checked = tuple(dict.fromkeys(check_text(resource, "requirement") for resource in requirements))
     if len(checked) > MAX_REQUIRED:
@@ -162,7 +162,7 @@ def check_meta(meta: Mapping[str, Any] | None) -> dict[str, Any]:
 def _has_message(value: Any) -> bool:
     if isinstance(value, dict):
         return any(map(_has_message, value.values()))
-    if isinstance(value, list | tuple):
+    if isinstance(value, (list, tuple)):
         return any(map(_has_message, value))
     return sent_type_of(value) is not None or is_array(value)
 

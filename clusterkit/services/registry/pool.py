@@ -50,7 +50,7 @@ def _is_unable(error: BaseException) -> bool:
 
     A missing method raises a plain `TypeError` if the call has several arguments, and so does a missing parameter.
     """
-    is_mismatch = isinstance(error, NoSuchMethod | CallCycle) or type(error) is TypeError
+    is_mismatch = isinstance(error, (NoSuchMethod, CallCycle)) or type(error) is TypeError
     return is_mismatch and getattr(error, "executed", None) == "no"
 
 
@@ -314,7 +314,7 @@ class ActorPool[A: GenServer]:
     def _report(self, queue: PoolQueue, error: BaseException) -> None:
         """Tell operators if a call has timed out or was given up while no actor accepted anything."""
         with suppress(UsageError):  # the node has closed
-            if isinstance(error, CallTimeout | asyncio.CancelledError) and queue.lacks_actors:
+            if isinstance(error, (CallTimeout, asyncio.CancelledError)) and queue.lacks_actors:
                 self._pools.note_shortage(self._resource, str(queue.timed_out("accepts calls")))
 
     async def _wait_for_actor(self, queue: PoolQueue, ticket: Ticket) -> Target:
@@ -347,7 +347,7 @@ class ActorPool[A: GenServer]:
         elif is_answer or target.place not in queue.refusing:
             queue.accepted(target.place, now())
 
-        if isinstance(error, CallTimeout | asyncio.CancelledError):
+        if isinstance(error, (CallTimeout, asyncio.CancelledError)):
             self._pools.mailboxes.doubt(queue, target)
 
     def _may_send_again(self, queue: PoolQueue, ticket: Ticket, place: Place, error: BaseException) -> bool:

@@ -102,7 +102,7 @@ def outcomes_of(results: Results, *, are_writes: bool, has_earlier: bool = False
     if len(outcomes) == len(results):
         return outcomes
     errors = [result for result in results if isinstance(result, BaseException)]
-    if not isinstance(errors[0], NoQuorum | StoreError):
+    if not isinstance(errors[0], (NoQuorum, StoreError)):
         raise errors[0]
     error = copy(errors[0])
     has_written = are_writes and (has_earlier or outcomes)

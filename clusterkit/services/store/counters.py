@@ -38,7 +38,7 @@ class Addition(KeyOperation):
 
 
 def _is_number(value: Any) -> bool:
-    return isinstance(value, int | float) and not isinstance(value, bool)
+    return isinstance(value, (int, float)) and not isinstance(value, bool)
 
 
 def check_amount(amount: float) -> float:

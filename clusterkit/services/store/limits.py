@@ -44,7 +44,7 @@ def check_keys(keys: Iterable[str]) -> list[str]:
     >>> check_keys(["bob", "ada", "bob"])
     ['bob', 'ada']
     """
-    if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
+    if isinstance(keys, (str, bytes)) or not isinstance(keys, Iterable):
         raise ConfigError(f"keys is {quoted(keys)}: it must be a list of keys")
     return list(dict.fromkeys(map(check_key, keys)))
 
@@ -146,7 +146,7 @@ def pack_updated(value: Any, maximum: int = MAX_VALUE, kind: ValueType | None = 
 
 def updated(function: Callable[[Any], Any], value: Any) -> Any:
     """Call the function of an ``update``. Raises `UsageError` if it returns None for a value that it could change."""
-    if (result := function(value)) is None and (isinstance(value, list | dict | set) or is_record(type(value))):
+    if (result := function(value)) is None and (isinstance(value, (list, dict, set)) or is_record(type(value))):
         raise UsageError(
             f"the function of update returned None for a {type(value).__qualname__}, so nothing was written: return"
             " the changed value. To store None, use put"

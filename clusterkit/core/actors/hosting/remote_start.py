@@ -162,7 +162,7 @@ class Tether(GenServer):
 
     async def handle_info(self, info: object) -> None:
         """Exit when the remote actor has exited, or when the `Starter` of its node is lost."""
-        if isinstance(info, Down | Exit):
+        if isinstance(info, (Down, Exit)):
             self.actor = None
             raise Stop(info.reason if isinstance(info, Exit) else NOCONNECTION)
 

@@ -64,7 +64,7 @@ class Group:
         is_apart: bool = False,
     ) -> None:
         self.name = check_name(name, "group")
-        if isinstance(seeds, Iterable) and not isinstance(seeds, str | bytes):
+        if isinstance(seeds, Iterable) and not isinstance(seeds, (str, bytes)):
             seeds = [with_port(seed) for seed in seeds]
         self.seeds = check_seeds(seeds)
         self.addresses = Addresses(self.seeds, listen, advertise, is_networked=is_networked)

@@ -419,7 +419,7 @@ class Membership:
             self._acknowledge_leave(name)
         elif isinstance(message, messages.Closed):  # each removed the other: both stop
             self._receive_closed(name, message.fence, message.known)
-        elif isinstance(message, messages.Hello | messages.Probe | messages.News | messages.Pull):
+        elif isinstance(message, (messages.Hello, messages.Probe, messages.News, messages.Pull)):
             self._send(name, messages.Closed(self.ring.fence(name, incarnation), self.ring.known(name)))
 
     def _receive_from_member(self, name: str, incarnation: int, message: messages.RingMessage) -> None:  # noqa: C901, PLR0912 - one line a message

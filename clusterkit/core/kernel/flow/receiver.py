@@ -94,4 +94,4 @@ def parse_request(args: bytes) -> tuple[str | int, bool]:
         to, waits = decode(args)
     except PayloadError, TypeError, ValueError:
         return "", False
-    return (to, waits is True) if isinstance(to, str | int) else ("", False)
+    return (to, waits is True) if isinstance(to, (str, int)) else ("", False)

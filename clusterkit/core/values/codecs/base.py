@@ -176,7 +176,7 @@ def is_sendable(value: Any) -> bool:
         return is_sendable(value.value)
     if kind is dict:
         return all(isinstance(key, str) for key in value) and is_sendable(list(value.values()))
-    if isinstance(value, list | tuple):
+    if isinstance(value, (list, tuple)):
         return SCALARS.issuperset(map(type, value)) or all(map(is_sendable, value))
     is_aware = isinstance(value, datetime) and value.tzinfo is not None
     return (

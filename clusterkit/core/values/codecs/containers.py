@@ -362,7 +362,7 @@ class DictCodec(Codec):
         except Mismatch:
             with suppress(ValueError):
                 key = json.loads(text)
-                if not isinstance(key, list | dict):
+                if not isinstance(key, (list, dict)):
                     return convert_at(text, self.parts[0].from_json, key)
             raise
 
@@ -576,14 +576,14 @@ class UnionCodec(Codec):
 
 def _untagged_class(codec: Codec) -> type | None:
     """Return the class that a codec gives to a received list, str or number, if it is a sequence or an enum."""
-    if isinstance(codec, NamedTupleCodec | EnumCodec | FlagCodec):
+    if isinstance(codec, (NamedTupleCodec, EnumCodec, FlagCodec)):
         return cast("type", codec.kind)
     return {ListCodec: list, TupleCodec: tuple}.get(type(codec))
 
 
 def _may_misread(first: Codec, second: Codec) -> bool:
     """Return whether the member ``first`` of a union may give another class to a value of ``second``, or to a part."""
-    if isinstance(first, EnumCodec | FlagCodec) and isinstance(second, EnumCodec | FlagCodec):
+    if isinstance(first, (EnumCodec, FlagCodec)) and isinstance(second, (EnumCodec, FlagCodec)):
         return type(second) is FlagCodec or any(first.matches(_as_received(member)) for member in second.kind)
     if isinstance(first, NamedTupleCodec) and isinstance(second, NamedTupleCodec):
         return first.matches_shallowly([*second.parts])

@@ -122,12 +122,12 @@ def _elements(value: Any) -> Any:
 
 
 def _refill(part: Any, content: Any) -> None:
-    if isinstance(part, dict | set):
+    if isinstance(part, (dict, set)):
         part.clear()
         part.update(content)
     else:
         with suppress(ValueError):  # an array that is now read-only
-            part[slice(None) if isinstance(part, list | bytearray) else ...] = content
+            part[slice(None) if isinstance(part, (list, bytearray)) else ...] = content
 
 
 def _is_same(now: Any, sent: Any) -> bool:
@@ -144,7 +144,7 @@ def _is_same(now: Any, sent: Any) -> bool:
         # A datetime without an annotation arrives in UTC, and one in a zone without a key has only its offset.
         if isinstance(sent, datetime) and type(sent.tzinfo) is timezone and now.tzinfo != sent.tzinfo:
             return not now - sent and (sent.tzinfo is UTC or now.utcoffset() == sent.utcoffset())
-        if type(now) is not type(sent) or isinstance(now, set | frozenset):
+        if type(now) is not type(sent) or isinstance(now, (set, frozenset)):
             return bool(now == sent or (now != now and sent != sent))  # noqa: PLR0124 - NaN, as in an array
         return bool(now == sent) and repr(now) == repr(sent)  # equal decimals may have other digits
     return False

@@ -368,7 +368,7 @@ def _leaves(packed: Any, path: str = "") -> Iterator[tuple[str, str]]:
     elif isinstance(packed, dict) and packed:
         for key, part in packed.items():
             yield from _leaves(part, f"{path}[{key!r}]")
-    elif isinstance(packed, list | tuple) and packed:
+    elif isinstance(packed, (list, tuple)) and packed:
         is_set = path.endswith((":set", ":frozenset"))  # its order is arbitrary
         for index, part in enumerate(packed):
             yield from _leaves(part, f"{path}[{'' if is_set else index}]")

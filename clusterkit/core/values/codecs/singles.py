@@ -148,7 +148,7 @@ class TimeCodec(ValueCodec):
         check_moment(value)
         if isinstance(value, datetime) and self.tag == "date":
             return value
-        text = zone_text(value) if isinstance(value, datetime | time) else NO_ZONE
+        text = zone_text(value) if isinstance(value, (datetime, time)) else NO_ZONE
         if isinstance(value, datetime) and value.tzinfo is not None:
             is_utc = text == NO_ZONE and not value.utcoffset()
             return value if is_utc else Tagged(self.tag, datetime.isoformat(value), [text], source=value)
@@ -365,8 +365,8 @@ class ArrayCodec(ValueCodec):
 def is_array(value: Any) -> bool:
     """Return whether a value is a numpy array or number, except for those that msgpack takes for Python's own."""
     numpy = sys.modules.get("numpy")
-    is_numpy = numpy is not None and isinstance(value, numpy.ndarray | numpy.generic)
-    return is_numpy and not isinstance(value, float | str | bytes)
+    is_numpy = numpy is not None and isinstance(value, (numpy.ndarray, numpy.generic))
+    return is_numpy and not isinstance(value, (float, str, bytes))
 
 
 def is_numpy_time(kind: Any) -> bool:
@@ -450,7 +450,7 @@ def from_marks(node: Tagged) -> Any:
 
 def with_marks(value: Any) -> Any:
     """Return a copy of a parsed value that keeps the zones of its datetimes when it is packed without an annotation."""
-    if isinstance(value, list | tuple):
+    if isinstance(value, (list, tuple)):
         return [*map(with_marks, value)]
     if isinstance(value, dict):
         return {key: with_marks(part) for key, part in value.items()}
@@ -513,8 +513,8 @@ def value_codec(kind: type) -> Codec | None:
         return DatetimeCodec(kind, is_subclass=True)
     if issubclass(kind, PurePath):
         return ValueCodec(PurePath, "Path", PurePath.as_posix, kind)
-    if (numpy := sys.modules.get("numpy")) is not None and issubclass(kind, numpy.ndarray | numpy.generic):
-        return None if issubclass(kind, str | bytes) else ArrayCodec(kind)
+    if (numpy := sys.modules.get("numpy")) is not None and issubclass(kind, (numpy.ndarray, numpy.generic)):
+        return None if issubclass(kind, (str, bytes)) else ArrayCodec(kind)
     for base in kind.__mro__:
         name = f"{base.__module__}.{base.__qualname__}"
         if name in _TEXTS:

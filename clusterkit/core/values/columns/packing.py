@@ -94,7 +94,7 @@ class Packing:
         return self._parts(codec, values, form, [*map(writer.codec_at, range(len(form.parts)))], depth)
 
     def _dicts(self, codec: Codec, writer: Any, values: list[Any], depth: int) -> Column | None:
-        if not isinstance(writer, DictCodec | TypedDictCodec):
+        if not isinstance(writer, (DictCodec, TypedDictCodec)):
             return None
         self._count_elements(values)
         form = Form.dicts(values)

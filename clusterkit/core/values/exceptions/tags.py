@@ -93,7 +93,7 @@ def is_payload(value: Any, deeper: int = _MAX_DEPTH) -> bool:
     """
     if isinstance(value, dict):
         return deeper > 0 and all(type(key) is str and is_payload(item, deeper - 1) for key, item in value.items())
-    if isinstance(value, list | tuple):
+    if isinstance(value, (list, tuple)):
         return deeper > 0 and all(is_payload(item, deeper - 1) for item in value)
     return isinstance(value, (*_SCALARS, bytearray, datetime)) or _is_message(value)
 
@@ -124,7 +124,7 @@ def add_tags(value: Any, deeper: int = _MAX_DEPTH, *, whole: bool = True, typed:
     kind = type(value)
     if typed and isinstance(value, Enum):
         return ["enum", [home_of(kind), value.value if isinstance(value, Flag) else value.name]]
-    if typed and isinstance(value, datetime | time):
+    if typed and isinstance(value, (datetime, time)):
         return ["moment", [["time" if isinstance(value, time) else "datetime", value.isoformat()], zone_text(value)]]
     if value is ITSELF:
         return ["itself", None]
@@ -144,7 +144,7 @@ def _tag_parts(value: Any, deeper: int, *, whole: bool, typed: bool) -> Any:
     tag_part = partial(add_tags, deeper=deeper - 1, whole=whole, typed=typed)
     if deeper and isinstance(value, dict):
         return ["dict", [[*map(tag_part, item)] for item in value.items()]]
-    if deeper and isinstance(value, list | tuple | set | frozenset):
+    if deeper and isinstance(value, (list, tuple, set, frozenset)):
         tag = next(tag for base, tag in _SEQUENCES.items() if isinstance(value, base))
         return [tag, [*map(tag_part, value)]]
 

@@ -70,7 +70,7 @@ class StatusRows:
     def __init__(self, node: AdminNode) -> None:
         self._rows = [row(node) for row in ROWS]
         self.lock_backend = next(row for row in self._rows if isinstance(row, LockBackend))
-        self._checked = [row for row in self._rows if isinstance(row, LockBackend | DatabaseMembers)]
+        self._checked = [row for row in self._rows if isinstance(row, (LockBackend, DatabaseMembers))]
 
     @property
     def needs_check(self) -> bool:

@@ -90,7 +90,7 @@ def is_blank(value: Any) -> bool:
     """
     if is_record(type(value)):
         return all(map(is_blank, record_of(type(value)).peek(value).values()))
-    if isinstance(value, Number | timedelta):
+    if isinstance(value, (Number, timedelta)):
         return not value
     try:
         return value is None or (isinstance(value, Sized) and len(value) == 0)
@@ -100,6 +100,6 @@ def is_blank(value: Any) -> bool:
 
 def _is_mutable(value: Any) -> bool:
     """Return whether a value is data that a handler can change in place."""
-    if isinstance(value, MutableSequence | MutableMapping | MutableSet):
+    if isinstance(value, (MutableSequence, MutableMapping, MutableSet)):
         return True
     return is_record(type(value)) and not record_of(type(value)).is_frozen

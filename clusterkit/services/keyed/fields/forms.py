@@ -78,7 +78,7 @@ class Comparison:
             return self._object(value, loaded)
         return (
             self._moment(value, loaded)
-            if isinstance(loaded, datetime | time) and isinstance(value, type(loaded))
+            if isinstance(loaded, (datetime, time)) and isinstance(value, type(loaded))
             else None
         )
 

@@ -97,7 +97,7 @@ class InferredCodec(Codec):
             if issubclass(kind, bases):
                 return codec
         own = registered_codec(kind) or (self._set if kind in (set, frozenset) else codec_of(kind))
-        if not isinstance(own, ObjectCodec | ValueCodec):
+        if not isinstance(own, (ObjectCodec, ValueCodec)):
             return own if own is self._set else PLAIN
         if is_data_class(kind):
             self._by_tag[own.tag] = own

@@ -263,7 +263,7 @@ def _is_instance(value: Any, hint: Any) -> bool:
         return True
     if isinstance(value, dict):
         return all(all(map(_is_instance, item, args, strict=False)) for item in value.items())
-    return not isinstance(value, list | tuple | set | frozenset) or all(
+    return not isinstance(value, (list, tuple, set, frozenset)) or all(
         map(_is_instance, value, cycle(args), strict=False)
     )
 

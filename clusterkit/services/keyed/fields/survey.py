@@ -231,11 +231,11 @@ def _rule(codec: Codec, kind: type) -> Rule:
         return Rule(is_regular=False, is_plain=False, is_mutable=is_mutable(kind), look=None, codec=PLAIN)
     if kind in (list, dict) and not any(part.packs or part.unpacks for part in all_parts(codec)):
         choices = [PLAIN]
-    is_container = issubclass(kind, list | tuple | Mapping | AbstractSet)
+    is_container = issubclass(kind, (list, tuple, Mapping, AbstractSet))
     is_regular, look, inner = (_container_rule if is_container else _value_rule)(choices, kind)
     is_ambiguous = len(choices) > 1 and PLAIN in choices
     is_plain = issubclass(kind, (*SCALARS, list, tuple, dict))
-    keeps_scalars = kind in (list, set, dict) and isinstance(inner, ListCodec | SetCodec | DictCodec)
+    keeps_scalars = kind in (list, set, dict) and isinstance(inner, (ListCodec, SetCodec, DictCodec))
     return Rule(
         is_regular=is_regular and not is_ambiguous,
         is_plain=is_plain,
@@ -250,7 +250,7 @@ def _value_rule(choices: list[Codec], kind: type) -> tuple[bool, Look | None, Co
     """Return whether a value of ``kind`` is loaded as that class, the method that surveys its parts, and its codec."""
     codec = next((choice for choice in choices if _builds(choice, kind)), PLAIN)
     others = [choice for choice in choices if choice is not codec and getattr(choice, "kinds", ()) != (type(None),)]
-    if issubclass(kind, datetime | time):
+    if issubclass(kind, (datetime, time)):
         return kind in (datetime, time), Survey.look_at_zones, codec
     if not issubclass(kind, (*SCALARS, bytearray)):  # it is tagged, so only a codec with the same tag can take it
         others = [choice for choice in others if getattr(choice, "tag", "") == getattr(codec, "tag", None)]
@@ -265,7 +265,7 @@ def _builds(codec: Codec, kind: type) -> bool:
         return kind is bytearray
     if isinstance(codec, ValueCodec) and codec.tag == "Path":
         return issubclass(kind, Path) and type(codec.unpack(codec.pack(kind()))) is kind
-    return isinstance(codec, ObjectCodec | ValueCodec | EnumCodec | FlagCodec) and codec.kind is kind
+    return isinstance(codec, (ObjectCodec, ValueCodec, EnumCodec, FlagCodec)) and codec.kind is kind
 
 
 def is_mutable(kind: Any) -> bool:
@@ -275,7 +275,7 @@ def is_mutable(kind: Any) -> bool:
 
 def _container_rule(choices: list[Codec], kind: type) -> tuple[bool, Look | None, Codec]:
     """Return whether a container is loaded as its own class, the method that surveys its parts, and their codec."""
-    is_sequence, is_mapping = issubclass(kind, list | tuple), issubclass(kind, Mapping)
+    is_sequence, is_mapping = issubclass(kind, (list, tuple)), issubclass(kind, Mapping)
     family: Any = ListCodec if is_sequence else DictCodec | TypedDictCodec if is_mapping else SetCodec
     untyped: Codec = _ANY_DICT if is_mapping else _ANY_LIST
     fitting = [untyped if choice is PLAIN else choice for choice in choices if not isinstance(choice, PlainCodec)]

@@ -23,7 +23,7 @@ def without_defaults(value: Any) -> Any:
         return Tagged(value.tag, content, value.unset)
     if isinstance(value, dict):
         return {key: without_defaults(part) for key, part in value.items()}
-    return [*map(without_defaults, value)] if isinstance(value, list | tuple) else value
+    return [*map(without_defaults, value)] if isinstance(value, (list, tuple)) else value
 
 
 def _fields(source: Any) -> dict[str, Any]:

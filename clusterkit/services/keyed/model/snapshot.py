@@ -150,7 +150,7 @@ def unix_time(when: datetime | timedelta | float, now: float) -> float:
         return now + when.total_seconds()
     if isinstance(when, datetime) and when.tzinfo is not None:
         return when.timestamp()
-    if isinstance(when, int | float) and _EARLIEST <= when <= _LATEST:
+    if isinstance(when, (int, float)) and _EARLIEST <= when <= _LATEST:
         return float(when)
     raise ConfigError(f"invalid time {when!r:.80}: pass a datetime with a time zone, a timedelta, or a Unix time")
 

@@ -419,7 +419,7 @@ def _superseded(shown: str) -> NotSaved:
 
 
 def _not_saved(shown: str, error: BaseException) -> NotSaved:
-    if isinstance(error, NoQuorum | StoreError | UsageError):
+    if isinstance(error, (NoQuorum, StoreError, UsageError)):
         silent = ", ".join(error.silent) if isinstance(error, NoQuorum) else ""
         why = f"{silent} did not answer" if silent else text_of(error).partition(";")[0]
         text = f"no majority has confirmed a change of {shown} ({why}): it may or may not be saved"

@@ -224,7 +224,7 @@ def name_of(file: File, method: str) -> str:
 
     Raises `ConfigError` unless ``file`` is a path, or a binary file object that has ``method``, such as "read".
     """
-    if isinstance(file, str | os.PathLike):
+    if isinstance(file, (str, os.PathLike)):
         return os.fspath(file)
     if isinstance(file, io.TextIOBase) or not hasattr(file, method):
         raise ConfigError(f"an archive is a path or a file opened in binary mode, not {file!r:.80}")
@@ -246,7 +246,7 @@ def explained(name: str, action: str) -> Iterator[None]:
 @contextmanager
 def writing(file: File) -> Iterator[IO[bytes]]:
     """Open a file for writing. A path is replaced only when the block succeeds, and compressed if it ends in ``.gz``."""
-    if not isinstance(file, str | os.PathLike):
+    if not isinstance(file, (str, os.PathLike)):
         yield file
         file.flush()
         return
@@ -271,7 +271,7 @@ def reading(file: File) -> Iterator[IO[bytes]]:
     """Open an archive, compressed or not, so that ``seek(0)`` returns to its start. A stream is copied to a temporary file."""
     with ExitStack() as stack:
         opened = (
-            stack.enter_context(Path(file).expanduser().open("rb")) if isinstance(file, str | os.PathLike) else file
+            stack.enter_context(Path(file).expanduser().open("rb")) if isinstance(file, (str, os.PathLike)) else file
         )
         if not (hasattr(opened, "seekable") and opened.seekable() and opened.tell() == 0):
             spooled = stack.enter_context(tempfile.TemporaryFile())

@@ -148,7 +148,7 @@ def _has_more(file: File, contents: _Contents) -> bool:
     The kinds are values, fences and `Node.once` records. A file that cannot be read also gives True, unless it is
     damaged. This function blocks.
     """
-    if not isinstance(file, str | PathLike) or not Path(file).expanduser().is_file():
+    if not isinstance(file, (str, PathLike)) or not Path(file).expanduser().is_file():
         return False
     try:
         with explained(str(file), "read"), reading(file) as opened:

@@ -352,9 +352,9 @@ def _is_lost(error: Exception) -> bool:
     """Return whether an error without SQLSTATE says that the server is away, and not that a setting is wrong."""
     if isinstance(error, FileNotFoundError):  # a stopped server removes its socket; other files are certificates
         return any(place.name.endswith("create_unix_connection") for place in places_of(error))
-    if isinstance(error, ValueError | PermissionError):  # such as an invalid option or an untrusted certificate
+    if isinstance(error, (ValueError, PermissionError)):  # such as an invalid option or an untrusted certificate
         return False
-    return isinstance(error, Unavailable | OSError | asyncpg.InterfaceError | asyncpg.InternalClientError)
+    return isinstance(error, (Unavailable, OSError, asyncpg.InterfaceError, asyncpg.InternalClientError))
 
 
 def state_of(error: Exception) -> str:
