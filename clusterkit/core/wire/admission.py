@@ -154,6 +154,6 @@ def _wrong_ring(responder: Party, me: Party) -> JoinError:
     return WrongDatabase(
         f"{who} of ring {me.ring!r} has {_DATABASES[theirs[0]]}, and {me.name!r} has {other}. If they belong to"
         " different sites, such as a test and a server, give each site its own group name or CLUSTERKIT_LOCAL_DIR."
-        " Otherwise give all members the same database= or CLUSTERKIT_DATABASE. To change it, stop the whole ring, and"
-        " move its data with `clusterkit store export` and `clusterkit store import`"
+        " Otherwise give all members the same database= or CLUSTERKIT_DATABASE. To change it, run `clusterkit store"
+        " export` while the ring runs, then stop the whole ring, and run `clusterkit store import`"
     )

@@ -34,7 +34,8 @@ def check_storage(node: Host, subject: str) -> None:
         raise ConfigError(
             f"node {node.kernel.id.name} has no storage for {subject}, so a restart would lose them. Give it"
             ' database="sqlite:///shop.db", another database, or a state_dir. To keep them only while a member runs,'
-            ' give it database="memory". CLUSTERKIT_DATABASE takes the same values'
+            ' or to join members of 0.12.0 without storage, give it database="memory".'
+            " CLUSTERKIT_DATABASE takes the same values"
         )
 
 

@@ -12,7 +12,8 @@ from clusterkit import job
 from clusterkit.contrib.django import get_node
 
 
-def post(group: str, text: str) -> None:
+@job  # also under Django 6, so that the reminders which were enqueued before that upgrade still run
+def reminder(group: str, text: str) -> None:
     layer: Any = get_channel_layer()
     async_to_sync(layer.group_send)(group, {"type": "chat.message", "name": "reminder", "text": text})
 
@@ -22,17 +23,13 @@ if django.VERSION[0] >= 6:
 
     @task  # type: ignore[untyped-decorator]
     def send_reminder(group: str, text: str) -> None:
-        post(group, text)
+        reminder(group, text)
 
     def remind(group: str, text: str, delay: timedelta) -> None:
         later = send_reminder.using(run_after=timezone.now() + delay)  # pyright: ignore[reportFunctionMemberAccess]
         later.enqueue(group, text)
 
 else:
-
-    @job
-    def reminder(group: str, text: str) -> None:
-        post(group, text)
 
     def remind(group: str, text: str, delay: timedelta) -> None:
         get_node().jobs.enqueue(reminder, group, text, delay=delay)
