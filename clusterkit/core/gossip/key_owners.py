@@ -2,7 +2,7 @@
 
 Members with the same view find the same owners. A member that is down keeps its keys,
 so that a short fault moves none; ``alive=True`` returns the first member in preference order
-that is available. A node that was removed from its ring knows no owner at all.
+that is available. A node that an operator has removed from its ring knows no owner at all.
 """
 
 import asyncio
@@ -67,7 +67,7 @@ class KeyOwners:
 
     @property
     def hashes(self) -> HashRing[NodeId]:
-        """The hash ring of all current members. It is empty while this node is removed."""
+        """The hash ring of all current members. It is empty while ``removal`` returns a reason."""
         if self._removal():
             return HashRing()
         if len(self._changed) > _MANY and sum(map(self._has_moved, self._changed)) > _MANY:

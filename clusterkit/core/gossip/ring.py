@@ -337,7 +337,7 @@ class GossipRing:
         """Return the member that owns a key. With ``alive``, the first in preference order that is up and ready.
 
         Raises `EmptyRing` while this node is removed from its ring, and with ``alive`` if no member is up and ready.
-        After an automatic removal, all lookups instead keep the view from before it, until the node has joined again.
+        After an automatic removal, all lookups instead count the former members, until the node has joined again.
 
         While ``clusterkit start --app`` or a web lifespan runs a setup on this node, lookups here also count all
         members that are in their setups. A node that is leaving counts them if no other member is ready.
@@ -347,7 +347,7 @@ class GossipRing:
     def range(self, key: Key, n: int = 3, *, alive: bool = False) -> tuple[NodeId, ...]:
         """Return the first ``n`` members in the preference order of a key; fewer if there are fewer.
 
-        The result is empty while this node is removed from its ring.
+        The result is empty while this node is removed from its ring, unless the removal was automatic.
         """
         return self._keys.range(key, n, alive=alive)
 
@@ -356,7 +356,7 @@ class GossipRing:
 
         With ``alive``, the copy has only the members that are up and ready, and may be empty. The copy's ``find``
         returns the same owner as a call of `find` at this moment with the same ``alive``. The copy is empty while this
-        node is removed from its ring.
+        node is removed from its ring, unless the removal was automatic.
         """
         return self._keys.snapshot(alive=alive)
 
@@ -602,8 +602,10 @@ class GossipRing:
 
         After an automatic removal they keep the last view, as during the split or pause before it. That removal ends by
         itself, so an error would only kill the tasks that follow the ring, and a ring of one would claim all keys.
+        A member that the next run knows counts as it is, because the return itself has no event that would report it.
         """
-        if not (view := self._joined.last_view):
+        view, running = self._joined.last_view, self._joined.membership
+        if not view or (running is not None and name in running.members):
             return self.member(name)
         return replace(view[name], node=self._kernel.id) if name == self._kernel.id.name else view.get(name)
 

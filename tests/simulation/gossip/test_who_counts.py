@@ -118,9 +118,26 @@ async def test_a_member_keeps_its_owners_from_an_automatic_removal_until_it_is_b
         await asyncio.sleep(30)
 
         assert len(seen) > 1
-        assert seen == [(before, True, False)] * len(seen)
+        after = [sim["a"].ring.find(key).name for key in KEYS]
+        assert seen[0] == (before, True, False)
+        assert all(entry in ((before, True, False), (after, True, False)) for entry in seen)
         assert [node.ring.find(key) for key in KEYS] == [sim["a"].ring.find(key) for key in KEYS]
         assert (len(moves[0].before), moves[-1].after.weights) == (4, sim["a"].ring.weights)
+
+
+async def test_a_task_that_follows_the_events_sees_the_owners_that_the_return_brings():
+    async with SimCluster(3, config=Config(auto_remove_after=10)) as sim:
+        ring, owners = sim["c"].ring, []
+
+        def look(event):
+            owners.append(event.member.node in ring.snapshot(alive=True).nodes)
+
+        sim.partition(["a", "b"], ["c"])
+        await asyncio.sleep(30)
+        ring.on(MemberUp, look)
+        sim.heal()
+        await asyncio.sleep(15)
+        assert (len(owners) >= 2, all(owners)) == (True, True)
 
 
 async def test_members_that_return_together_do_not_share_the_keys_among_themselves():
