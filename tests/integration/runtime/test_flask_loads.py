@@ -9,11 +9,12 @@ import pytest
 from flask import Flask, current_app, g, has_request_context
 from flask.globals import app_ctx
 from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy import insert, update
+from sqlalchemy import event, insert, update
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 import clusterkit.sync
 from clusterkit import CacheGroup, LoadFailed, Node, register_type
+from clusterkit.runtime.frameworks import _follow_sessions
 
 db = SQLAlchemy()
 
@@ -176,6 +177,24 @@ async def test_a_load_that_leaves_nothing_to_release_spares_a_session_of_the_who
         assert await CacheGroup(node, "rates", kind(load)).get("a") == 1
         shared.commit()
         assert Player.query.count() == 2
+
+
+async def test_the_first_load_does_not_disturb_a_view_that_is_beginning_its_transaction(node, app):
+    class TenantSession(Session):
+        pass
+
+    def set_tenant(*_):
+        asyncio.run_coroutine_threadsafe(rates.get("a"), loop).result(30)  # the load runs during this round trip
+
+    def view():
+        with TenantSession(engine) as session:
+            return session.query(Player).count()
+
+    _follow_sessions.cache_clear()
+    event.listen(TenantSession, "after_begin", set_tenant)
+    with app.app_context():
+        rates, engine, loop = CacheGroup(node, "rates", len), db.engine, asyncio.get_running_loop()
+    assert await asyncio.to_thread(view) == 1
 
 
 async def test_a_view_a_load_and_a_context_within_it_each_keep_their_session(node, app):
