@@ -53,3 +53,14 @@ def test_attributes_that_the_node_uses_itself_are_refused():
                 self.database = "orders"
                 self._keys = set()
                 self.steps = []
+
+
+def test_an_override_in_a_mixin_is_refused_too():
+    class Prefixed:
+        def store(self, name):
+            return super().store(f"acme.{name}")
+
+    with pytest.raises(TypeError, match=r"Tenant .*: store\. Rename"):
+
+        class Tenant(Prefixed, Node):
+            pass
