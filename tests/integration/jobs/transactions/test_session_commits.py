@@ -137,6 +137,14 @@ def test_closing_without_a_commit_warns_and_a_rollback_does_not(jobs, session, c
     assert "undone" not in caplog.text
 
 
+def test_the_first_job_of_a_session_may_come_from_its_own_listener_of_before_commit(jobs, session):
+    numbers = [2, 1]
+    event.listen(session, "before_commit", lambda _: jobs.submit(echo, [numbers.pop()], after_commit=session))
+    for expected in ([1], [1, 2]):
+        session.commit()
+        assert stored(jobs) == expected
+
+
 def test_an_abandoned_session_is_freed(jobs, engine):
     session = Session(engine)
     jobs.submit(echo, [1], after_commit=session)
