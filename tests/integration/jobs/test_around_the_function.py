@@ -327,8 +327,20 @@ async def test_a_thread_that_outlives_its_job_gets_no_id_and_a_direct_call_does(
         assert (current_job().attempt, current_job().id) == (0, "")
         release.set()
         await handle.result(WAIT)
+        await node.aclose()
         assert in_pool() == {""}
         assert isinstance(late.submit(lambda: current_job().id).exception(), UsageError)
+
+
+async def test_a_thread_beside_a_worker_gets_no_id_even_while_no_job_runs(node):
+    @job
+    async def task():
+        pass
+
+    assert in_pool() == {""}
+    assert (await finished(node, task)).state == "done"
+    with pytest.raises(UsageError, match="warn=False"):
+        in_pool()
 
 
 def test_an_adapter_that_cannot_report_a_failure_is_logged(monkeypatch, caplog):
