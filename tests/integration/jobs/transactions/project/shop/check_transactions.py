@@ -142,6 +142,14 @@ class RealTransactions(WithQueue, TransactionTestCase):
             transaction.set_autocommit(True)
         assert self.ran() == ["kept"]
 
+    def test_a_caller_that_has_only_the_name_of_a_job_is_told_how_to_store_it_immediately(self):
+        with transaction.atomic():
+            self.assertRaisesRegex(UsageError, r"@job\(name=", node.jobs.enqueue("remote", 1).info)
+            stub = job(name="remote", enqueue_on_commit=False)(lambda value: None)
+            assert node.jobs.enqueue(stub, 2).info().name == "remote"
+            roll_back()
+        assert self.values() == [2]
+
     def test_on_commit_is_refused_where_django_reports_no_commit(self):
         transaction.set_autocommit(False)
         try:
