@@ -12,8 +12,8 @@ from lookup import MISSING, find, modules_that_define
 def follow_moves(source: str) -> str:
     """Return a test's source with each missing name imported from the one module that now defines it.
 
-    A name that no module defines, or several, is not imported, so only the tests that use it fail, with `NameError`.
-    All lines keep their numbers.
+    Of several such modules, the one counts whose name still ends as before. Any other name is not imported, so only the
+    tests that use it fail, with `NameError`. All lines keep their numbers.
     """
     if "from clusterkit" not in source:
         return source
@@ -36,4 +36,6 @@ def _present_module(module: str, name: str) -> str | None:
     if find(f"{module}.{name}") is not MISSING:
         return module
     candidates = modules_that_define(name)
+    namesakes = [candidate for candidate in candidates if candidate.endswith(module.removeprefix("clusterkit"))]
+    candidates = namesakes or candidates
     return candidates[0] if len(candidates) == 1 else None
