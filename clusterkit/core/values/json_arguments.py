@@ -4,6 +4,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
+from math import isinf
 from typing import Any
 
 from clusterkit.core.values.codecs.base import PLAIN, Codec
@@ -23,10 +24,18 @@ class _Number(float):
         return self.text
 
 
-def exact_number(text: str) -> float:
-    """Read a JSON number with a fraction or an exponent. Raises `Mismatch` if a float would have another value."""
+def _spelt_number(text: str) -> float:
+    """Read a JSON number, whose digits a `Decimal` keeps. Raises `Mismatch` if it is beyond the range of a float."""
     number = _Number(text)
     number.text = text
+    if not number or isinf(number):
+        exact_number(text)
+    return number
+
+
+def exact_number(text: str) -> float:
+    """Read a JSON number with a fraction or an exponent. Raises `Mismatch` if a float would have another value."""
+    number = float(text)
     with suppress(ArithmeticError):  # the exponent may be too large even for a Decimal
         if Decimal(text) == Decimal(repr(number)):
             return number
@@ -45,7 +54,7 @@ def from_text(codec: Codec, text: str, *, is_named: bool) -> Any:
     """
     problem = None
     try:
-        return codec.from_json(json.loads(text, parse_float=float if codec is PLAIN else exact_number))
+        return codec.from_json(json.loads(text, parse_float=float if codec is PLAIN else _spelt_number))
     except Mismatch as error:
         problem = error
     except ValueError, RecursionError:

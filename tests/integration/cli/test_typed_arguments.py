@@ -27,6 +27,10 @@ CONVERTED = {
     "flag=False": "False",
     "flag=false": "False",
     "rate=1.10": "1.1",
+    "rate=1799525085.123456789": "1799525085.1234567",  # from date +%s.%N
+    'price={"amount": 0.12345678901234567890123, "rate": 0.10000000000000001}': (
+        "Price(amount=Decimal('0.12345678901234567890123'), rate=0.1)"
+    ),
     "day=2030-01-02": "datetime.date(2030, 1, 2)",
     "day=null": "None",
     'names={"7": "a"}': "{7: 'a'}",
