@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from clusterkit.core.actors.gen_server import GenServer
-from clusterkit.core.actors.parameters import signature_of
+from clusterkit.core.actors.parameters import fits, signature_of
 from clusterkit.core.actors.ref import Ref
 from clusterkit.core.actors.running.host import Host
 from clusterkit.core.kernel.address import Address
@@ -59,7 +59,10 @@ def convert_texts(
     if not (args or kwargs or is_by_key) and positional.codec_at(0).matches(None):
         args = ["null"]
     elif handler is not None and handler.kind != "on":
-        signature_of(getattr(cls, handler.attribute), follow_wrapped=False).bind(None, *args, **kwargs)
+        method = getattr(cls, handler.attribute)
+        if list(args) == ["null"] and not kwargs and not fits(method, [None, None], {}):
+            args = []  # as in any message, a lone None means "no data"
+        signature_of(method, follow_wrapped=False).bind(None, *args, **kwargs)
 
     # If required arguments are missing, a decorator supplies either the first or the last of them.
     missing = [one for one in positional.parameters[len(args) :] if one.default is one.empty and one.name not in kwargs]

@@ -106,6 +106,12 @@ async def test_the_operator_hears_that_a_cast_is_refused(ask, bravo, cast, call)
     assert await ask(*call, "pinned") == (0, "'1.10'")
 
 
+@pytest.mark.parametrize("command", CALLS)
+async def test_a_handler_without_parameters_takes_null_for_no_data(ask, bravo, command):
+    assert (await ask(*command, "pinned", "null"))[0] == 0
+    assert (await ask(*command, "pinned", "1"))[0] == 1
+
+
 async def test_a_decorator_that_supplies_an_argument_shifts_no_type(ask):
     assert await ask(*CALLS[0], "label", '"a"', "3") == (0, "('a', 3)")
     assert "NAME=VALUE" in (await ask(*CALLS[0], "plan", '"2030-01-02"'))[1]
