@@ -299,6 +299,7 @@ class Locks(LockFactory):
             async with self._opening:
                 if self._client is None:
                     await self._open()
+                    self._check_open()
         assert self._client is not None
         return self._client
 
@@ -339,12 +340,14 @@ class Locks(LockFactory):
 
     @uninterrupted  # a thread opens the file of the locks, and a thread cannot be cancelled
     async def _open(self) -> None:
-        self._check_open()
+        """Open the backend, unless the node is closing. That raises nothing, or a cancelled caller would log it."""
+        if self._is_closed:
+            return
         config = self._kernel.config
         registers = await self.place.open()
         if self._is_closed:
             await registers.aclose()
-            self._check_open()
+            return
         self._client = LockClient(
             self._kernel.id.name,
             registers,
