@@ -106,7 +106,8 @@ class LockPlace:
         if self._id not in (None, other) and not all(str(one).startswith("postgresql-") for one in (self._id, other)):
             raise ConfigError(
                 f"{name} keeps its locks in another file, or has other voters or an etcd in its Config: give all"
-                " members the same Config, and run them as the same user, with the same CLUSTERKIT_LOCAL_DIR"
+                " members the same Config, and run them as the same user, with the same CLUSTERKIT_LOCAL_DIR."
+                f" If {name} is stopped, its last Config counts: start it with the new one, or remove it from the ring"
             )
         if self._etcd_id is not None and theirs.get(ETCD_KEY, self._etcd_id) != self._etcd_id:
             raise ConfigError(

@@ -58,7 +58,7 @@ def test_the_file_of_a_member_counts_until_its_process_has_ended() -> None:
     found = place("a@127.0.0.1:1", "b@127.0.0.1:2", a="5f", b="07")
     members: Any = found._node.ring.members
     members[1] = replace(members[1], state=State.DOWN, why="does not answer")
-    with pytest.raises(ConfigError, match="b keeps its locks in another file"):
+    with pytest.raises(ConfigError, match=r"b keeps its locks in another file.*If b is stopped"):
         found.check()
     members[1] = replace(members[1], why="connection refused")
     found.check()
