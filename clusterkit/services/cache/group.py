@@ -490,10 +490,10 @@ class CacheGroup(Generic[V]):
         cached. A new load does not wait for one that is running or queued. A member that is down counts as missed until
         it is removed from the cluster.
 
-        If some members share only the database, this method waits until the database has the invalidation. While all
-        members are reachable, a node collects its invalidations in the background, and writes them about four times a
-        second. A write that fails is repeated while the group is open. A node that was cut off from the database for
-        more than 30 s may have missed an invalidation, and then drops all its values.
+        If some members share only the database, this method waits until the database has the invalidation, unless this
+        node knows of an outage. While all members are reachable, a node collects its invalidations in the background,
+        and writes them about four times a second. A write that fails is repeated while the group is open. A node that
+        was cut off from the database for more than 30 s may have missed an invalidation, and then drops all its values.
         """
         kind, text = _scope(key, prefix, everything=all)
         self._check_open()
@@ -512,7 +512,8 @@ class CacheGroup(Generic[V]):
         attendance = None if self._database is None else self._database.attendance
         if self._relay is not None and attendance is not None and attendance.unreached:
             missed = {record.name: record.node for record in attendance.unreached} | missed
-            await self._relay.flush(deadline - self._time())
+            if self._database is not None and not self._database.roster.failure:
+                await self._relay.flush(deadline - self._time())
         return Invalidated(reached, tuple(missed.values()))
 
     async def _own_invalidations(self, after: int) -> AsyncIterator[object]:

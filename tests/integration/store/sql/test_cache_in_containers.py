@@ -8,7 +8,7 @@ import clusterkit
 from clusterkit import CacheGroup, NoQuorum
 from clusterkit.services.cache.invalidations import KEY, unpack_invalidations
 from clusterkit.services.cache.peers import META
-from clusterkit.services.store.sql import dialect, relay
+from clusterkit.services.store.sql import dialect, relay, roster
 from tests.support.nodes import eventually
 
 
@@ -64,6 +64,24 @@ async def test_a_failed_write_is_repeated_and_a_close_waits_for_it(caches, monke
     await one.invalidate("pear", timeout=0.001)
     await one.aclose()
     assert not failures
+    await until_served(other, {"pear": 12, "plum": 10})
+
+
+async def test_an_invalidation_does_not_wait_in_a_known_outage_and_arrives_after_it(caches, monkeypatch):
+    one, other = caches
+    database = one._node.database
+    submit = database.submit
+
+    def fail(operation, *arguments):
+        if operation.key.startswith(META):
+            raise NoQuorum("the database is away")
+        return submit(operation, *arguments)
+
+    with monkeypatch.context() as outage:
+        outage.setattr(database, "submit", fail)
+        outage.setattr(roster.Roster, "failure", "no answer")
+        async with asyncio.timeout(10):
+            assert (await one.invalidate("pear", timeout=60)).missed == (other._kernel.id,)
     await until_served(other, {"pear": 12, "plum": 10})
 
 
