@@ -11,7 +11,7 @@ from typing import Any, Protocol, TypedDict, cast
 from clusterkit.base.misuse import advice_for_keyword
 from clusterkit.base.redaction import hides_variables
 from clusterkit.config import SETTINGS, Config
-from clusterkit.core.disk.local_dir import local_dir
+from clusterkit.core.disk.local_dir import chosen_dir, local_dir
 from clusterkit.core.gossip.discovery import Seeds
 from clusterkit.core.transport.tls import TLS
 from clusterkit.errors import ConfigError
@@ -69,8 +69,8 @@ class OfferedSettings:
         self._site = ""
 
     def renew(self) -> None:
-        """Make the settings apply in the folder that this process now uses for its groups; see `current_site`."""
-        self._site = current_site()
+        """Make the settings apply in the folder that the program has now chosen for its groups."""
+        self._site = chosen_dir()
 
     @property
     def applies(self) -> bool:
@@ -78,7 +78,7 @@ class OfferedSettings:
 
         A test may import the application, and then choose another folder for its groups.
         """
-        return self._site == current_site()
+        return self._site == chosen_dir()
 
 
 def current_site() -> str:

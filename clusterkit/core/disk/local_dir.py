@@ -36,6 +36,12 @@ def local_dir(environ: Mapping[str, str] = os.environ) -> str:
     return environ.get(_VARIABLE, "")
 
 
+def chosen_dir() -> str:
+    """Return the folder that the program itself has chosen, which does not change when its tests begin or end."""
+    folder = local_dir()
+    return _replaced.get(folder, folder)
+
+
 def default_folder() -> Path:
     """Return the folder that all processes of this user share, however they were started."""
     base = Path("/tmp")  # noqa: S108 - its owner and mode are checked

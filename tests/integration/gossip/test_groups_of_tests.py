@@ -58,6 +58,19 @@ async def read():
 def test_read():
     asyncio.run(read())
 """
+WITH_LIFESPAN = """
+import unittest
+from clusterkit import sync, web
+
+lifespan = web.lifespan("shop", database="sqlite:///test.db")
+node = sync.Node("shop")
+
+class Shop(unittest.TestCase):
+    def test_put(self):
+        node.store("carts").put("ada", 1)
+
+unittest.main()
+"""
 PYTEST = ("-m", "pytest", "-q")
 XDIST = (*PYTEST, "-p", "xdist", "-n1")
 
@@ -152,3 +165,10 @@ def test_folder():
 """
     )
     run(tmp_path, *PYTEST, without="CLUSTERKIT_LOCAL_DIR")
+
+
+def test_the_settings_of_a_lifespan_apply_to_the_tests_of_a_script(tmp_path, monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
+    (tmp_path / "script.py").write_text(WITH_LIFESPAN)
+    run(tmp_path, "script.py")
+    assert (tmp_path / "test.db").exists()
