@@ -71,6 +71,21 @@ class Shop(unittest.TestCase):
 
 unittest.main()
 """
+DELETE_VARIABLES = """
+import os
+
+for name in list(os.environ):
+    if name.startswith("CLUSTERKIT_"):
+        del os.environ[name]
+os.environ["CLUSTERKIT_LOCAL_DIR"] = os.path.abspath("own")
+"""
+ONCE = """
+from clusterkit import sync
+
+def test_once():
+    with sync.Node("shop") as node:
+        assert node.once("migrate", lambda: None)
+"""
 PYTEST = ("-m", "pytest", "-q")
 XDIST = (*PYTEST, "-p", "xdist", "-n1")
 
@@ -172,3 +187,11 @@ def test_the_settings_of_a_lifespan_apply_to_the_tests_of_a_script(tmp_path, mon
     (tmp_path / "script.py").write_text(WITH_LIFESPAN)
     run(tmp_path, "script.py")
     assert (tmp_path / "test.db").exists()
+
+
+def test_the_plugin_implies_memory_after_a_nested_conftest_has_deleted_the_variables(tmp_path, monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
+    (folder := tmp_path / "shop").mkdir()
+    (folder / "conftest.py").write_text(DELETE_VARIABLES)
+    (folder / "test_once.py").write_text(ONCE)
+    run(tmp_path, *PYTEST, "-p", "clusterkit.testing.plugin")
