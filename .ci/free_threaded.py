@@ -45,7 +45,7 @@ def use_everything(cluster: clusterkit.sync.Node | clusterkit.sync.Client, threa
     return numbers
 
 
-def check_cluster(group: str, database: str | None) -> None:
+def check_cluster(group: str, database: str) -> None:
     """Let half of the threads use a member and half a client, and check that nothing is lost or done twice."""
     node = clusterkit.sync.Node(group, database=database)
     node.jobs.work(double)
@@ -75,7 +75,7 @@ if __name__ == "__main__":
     check_gil_is_off()
     with tempfile.TemporaryDirectory() as folder:
         os.environ["CLUSTERKIT_LOCAL_DIR"] = folder
-        check_cluster("replicated", None)
+        check_cluster("replicated", "memory")
         check_cluster("sqlite", f"sqlite:///{folder}/test.db")
     check_gil_is_off()
     print(f"{THREADS} threads got the right results on Python {sys.version}")

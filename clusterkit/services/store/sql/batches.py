@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
 from operator import attrgetter
 from typing import Any, TypeVar
 
@@ -75,7 +76,7 @@ class Batches:
         # refused, read after all.
         if not keys:
             plan = Plan(operations, NOTHING_READ)
-            if await self._commit(plan, batch):
+            if await self._attempt(batch, partial(self._dialect.commit, plan)):  # all of them write
                 return self._committed(plan, keys)
 
         # With a server, first try the rows that the operations expect. A refusal brings the real rows along.
@@ -95,12 +96,9 @@ class Batches:
             plan = Plan(operations, snapshot)
             if not plan.changes:
                 return plan.outcomes
-            if await self._commit(plan, batch):
+            if await self._attempt(batch, partial(self._dialect.commit, plan), plan):
                 return self._committed(plan, keys)
             snapshot = await self.load(keys, requests)
-
-    def _commit(self, plan: Plan, batch: Sequence[QueuedOperation]) -> Awaitable[bool]:
-        return self._attempt(batch, lambda attempt: self._dialect.commit(plan, attempt), plan)
 
     def _committed(self, plan: Plan, keys: Collection[str]) -> Sequence[Outcome]:
         if self._server is not None and keys:
