@@ -20,6 +20,7 @@ from clusterkit.core.values.typed import ValueType
 from clusterkit.services.topics.presence import pack_meta, unpack_meta
 from clusterkit.testing import SimCluster, simulate
 from tests.simulation.client.test_clients import client_of
+from tests.unit.values.test_http_forms import content
 
 HASH = "5e88"
 
@@ -206,15 +207,6 @@ def test_the_loader_of_a_served_cache_reads_whole_values():
 def test_the_meta_of_a_subscriber_with_an_unknown_class_lacks_the_field():
     packed = pack_meta(Greeting(ADA)).replace(b"Greeting", b"Stranger")
     assert unpack_meta(packed, None) == {"user": SHOWN}
-
-
-def test_a_condition_that_raises_hides_the_field_and_lets_it_travel():
-    model = create_model("Odd", count=(int, Field(exclude_if=lambda count: 1 / count)))
-    assert content(model, model(count=0))[1:] == [{"count": 0}, ["-count"]]
-
-
-def content(kind: Any, value: Any) -> list[Any]:
-    return msgpack.unpackb(msgpack.unpackb(ValueType(kind).pack_stored(value, 1_000)).data)
 
 
 def typed(*parts: Any) -> bytes:

@@ -1,45 +1,22 @@
 """A decorator that supplies an argument shifts no type."""
 
 import functools
-import inspect
 from datetime import date
 from enum import IntEnum
 
 import pytest
 
-from clusterkit import GenServer, UnsupportedPayload, call, job
+from clusterkit import GenServer, call
 from clusterkit.core.values.payload import encode
 from clusterkit.core.values.signatures import signature_of
-from clusterkit.jobs.declaring.definition import job_type
 from clusterkit.testing import SimCluster
+from tests.unit.values.test_decorated import supplying
 
 DAY = date(2030, 1, 2)
 
 
 class Level(IntEnum):
     LOW = 1
-
-
-def supplying(at=None, *, declares=False, **named):
-    """Make a decorator that inserts a positional argument at an index, and adds named ones."""
-
-    def decorate(function):
-        def filled(args):
-            return args if at is None else (*args[:at], "supplied", *args[at:])
-
-        async def awaiting(*args, **kwargs):
-            return await function(*filled(args), **kwargs, **named)
-
-        def plain(*args, **kwargs):
-            return function(*filled(args), **kwargs, **named)
-
-        wrapper = functools.wraps(function)(awaiting if inspect.iscoroutinefunction(function) else plain)
-        if declares:
-            parameters = list(inspect.signature(function).parameters.values())
-            wrapper.__signature__ = inspect.Signature(parameters[:at] + parameters[at + 1 :])
-        return wrapper
-
-    return decorate
 
 
 class Map(GenServer):
@@ -104,23 +81,3 @@ def test_arguments_at_their_own_positions_keep_the_form_that_every_release_reads
     for args in ([(1, 2)], [(1, 2), [3, 4]], [(1, 2), [3, 4], DAY]):
         own = Map.__handlers__[name].signature.arguments
         assert encode(args, "args", own) == encode(args, "args", signature_of(bare).arguments)
-
-
-def test_a_job_follows_the_signature_of_its_decorator_or_asks_for_one() -> None:
-    def mark(connection: object, place: tuple[int, int], tags: list[int] = []): ...  # noqa: B006
-
-    kind = job_type(job(supplying(0, declares=True)(mark)))
-    assert kind.unpack_arguments(*kind.pack_arguments([(1, 2), [3, 4]], {})) == ([(1, 2), [3, 4]], {})
-
-    kind = job_type(job(supplying(0)(mark)))
-    for args in ([(1, 2)], [(1, 2), [3, 4]]):
-        with pytest.raises((TypeError, UnsupportedPayload), match="__signature__"):
-            kind.pack_arguments(args, {})
-
-
-def test_a_decorator_that_supplies_nothing_leaves_each_argument_to_its_own_annotation() -> None:
-    @supplying()
-    def resize(paths: list[str], size: tuple[int, ...] = ()): ...
-
-    kind = job_type(job(resize))
-    assert kind.unpack_arguments(*kind.pack_arguments([("a", "b")], {})) == ([["a", "b"]], {})

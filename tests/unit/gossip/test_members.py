@@ -9,6 +9,8 @@ from clusterkit import HashRing
 from clusterkit.base.identity import NodeId
 from clusterkit.core.gossip.members import (
     NOT_ANSWERED,
+    REPLICA_KEY,
+    SETUP_KEY,
     Lagged,
     Member,
     MemberDown,
@@ -22,6 +24,8 @@ from clusterkit.core.gossip.members import (
     RingChanged,
     State,
     changes,
+    has_state_directory,
+    is_starting,
 )
 
 NODE = NodeId("a", "127.0.0.1", 7022, 5)
@@ -117,3 +121,15 @@ def test_a_ring_change_keeps_its_rings_in_a_copy_and_has_empty_ones_by_default()
     ring = HashRing(["a"])
     change = copy.copy(RingChanged(1.0, after=ring))
     assert (len(change.before), change.after) == (0, ring)
+
+
+def test_a_member_has_a_state_directory_if_its_replicas_are_on_disk_or_wait_for_one() -> None:
+    entries = [{"disk": True}, {"dir": True}, {"disk": False}, "disk", None]
+    found = [has_state_directory(replace(ALIVE, meta={REPLICA_KEY: entry})) for entry in entries]
+    assert found == [True, True, False, False, False]
+
+
+def test_only_a_live_member_in_its_setup_is_starting() -> None:
+    found = [is_starting(replace(member, meta={SETUP_KEY: True})) for member in (ALIVE, SUSPECT, DOWN, LEFT)]
+    assert found == [True, True, False, False]
+    assert not is_starting(ALIVE)

@@ -7,6 +7,7 @@ import pytest
 
 from clusterkit.errors import ConfigError, LockQueueFull, StateError
 from clusterkit.services.locks.record import MAX_ENTRIES, SHARED, LockRecord, LockRequest
+from clusterkit.services.locks.registers import LOCKS, prefix_of, ring_in
 
 
 def record(*sessions: str, size: int = 1) -> LockRecord:
@@ -158,3 +159,19 @@ def test_the_description_marks_only_readers_as_shared() -> None:
     described = lock.describe("report")
     assert described["holders"] == [{"node": "a", "since": 1.0, "token": 1, "shared": True}]
     assert described["queue"] == [{"node": "b", "since": 2.0, "token": 2}]
+
+
+def test_a_record_takes_up_a_remembered_token_and_keeps_the_time_at_which_its_job_was_done() -> None:
+    remembered = LockRecord().remembering(5.0, 40, 3)
+    assert (remembered.done, remembered.next_token(3)) == (5.0, 41)
+    assert remembered.remembering(9.0, 10, 3) == remembered
+
+
+def test_a_lock_is_held_or_done_or_free() -> None:
+    records = record("a/1"), replace(record("a/1"), done=5.0), LockRecord(done=0.0), LockRecord()
+    assert [each.state for each in records] == ["held", "held", "done", "free"]
+
+
+def test_the_key_of_a_lock_names_its_ring() -> None:
+    key = f"{prefix_of('shop')}reports/daily"
+    assert (key, ring_in(key)) == (f"{LOCKS}shop/reports/daily", "shop")

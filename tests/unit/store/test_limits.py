@@ -1,11 +1,13 @@
 """The exact limits on the keys, values and options of a store."""
 
+import pickle
 from dataclasses import dataclass
 from typing import Any
 
 import pytest
 
 from clusterkit import message
+from clusterkit.core.values.kept_fields import StoredFields
 from clusterkit.errors import ConfigError, MessageTooLarge, UnsupportedPayload, UsageError
 from clusterkit.services.store.limits import (
     MAX_KEY,
@@ -20,6 +22,8 @@ from clusterkit.services.store.limits import (
     pack_many,
     pack_updated,
     unpack,
+    updated,
+    with_kept,
 )
 
 
@@ -102,3 +106,26 @@ def test_the_result_of_an_update_must_be_readable():
     stock.left -= 1
     with pytest.raises(UnsupportedPayload, match="oversold"):
         pack_updated(stock)
+
+
+def test_a_version_carries_kept_fields_only_if_there_are_any():
+    kept = StoredFields()
+    assert type(with_kept("7", "ada", kept)) is str
+    kept.keep(Stock(1), {"note": "new"}, {})
+    version = with_kept("7", "ada", kept)
+    assert (version, version.key, version.kept) == ("7", "ada", kept)
+    assert pickle.dumps(version) == pickle.dumps(with_kept("7", "bob", None))  # only the text is pickled
+
+
+def test_only_a_scalar_may_replace_a_value_that_was_read_without_its_type():
+    version = with_kept("7", "ada", None)
+    assert unpack(pack(5, version=version)) == 5
+    with pytest.raises(UsageError, match="'ada' was written with a type="):
+        pack({"left": 1}, version=version)
+
+
+@pytest.mark.parametrize("value", [[1], {"a": 1}, {1}, Stock(1)])
+def test_an_update_may_return_none_only_for_a_value_that_it_cannot_change(value):
+    assert (updated(lambda same: same, value), updated(lambda _: None, 5)) == (value, None)
+    with pytest.raises(UsageError, match="returned None"):
+        updated(lambda _: None, value)

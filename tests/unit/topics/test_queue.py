@@ -107,3 +107,14 @@ def test_dropping_the_message_before_a_gap_joins_the_two_losses():
     queue.put_gap(5)
     queue.put("b")
     assert [queue.take() for _ in range(3)] == [Lagged(6), "b", None]
+
+
+def test_a_queue_tells_whether_it_ends_with_a_gap_of_unknown_length():
+    queue = MessageQueue(5, "drop_oldest")
+    assert not queue.ends_with_unknown_gap
+    queue.put_gap(0)
+    assert queue.ends_with_unknown_gap
+    queue.put("a")
+    assert not queue.ends_with_unknown_gap
+    queue.put_gap(2)
+    assert not queue.ends_with_unknown_gap

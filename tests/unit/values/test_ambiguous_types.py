@@ -11,6 +11,9 @@ import pytest
 from pydantic import create_model
 
 from clusterkit import UnsupportedPayload, message
+from clusterkit.core.values.annotations import codec_of
+from clusterkit.core.values.codecs.base import SavedMessage
+from clusterkit.core.values.codecs.containers import fits_exactly
 from clusterkit.core.values.payload import decode, encode, encode_wide
 from clusterkit.core.values.typed import value_type_of
 from clusterkit.jobs.running.step_results import Expected, pack_value
@@ -178,3 +181,9 @@ def test_a_factory_that_gives_the_same_default_is_accepted(kind, factory):
 def test_a_counter_does_not_pass_for_a_constant_factory():
     with pytest.raises(UnsupportedPayload, match="factory"):
         encode(defaultdict(count().__next__), "reply", handler(defaultdict[str, int]).result)
+
+
+def test_a_saved_message_fits_its_annotation_before_it_is_built():
+    kind = message(make_dataclass("Parcel", [("grams", int)]))
+    assert fits_exactly([SavedMessage("Parcel", {"grams": 5})], codec_of(list[kind]))
+    assert not fits_exactly([{"grams": 5}], codec_of(list[kind]))

@@ -8,7 +8,11 @@ from http import HTTPStatus
 
 import pytest
 
+from clusterkit import MessageTooLarge
 from clusterkit.core.kernel.exceptions import pack_exception, unpack_exception
+from clusterkit.core.values.exceptions import tags
+from clusterkit.core.values.exceptions.classes import describe
+from clusterkit.core.values.payload import encode
 from clusterkit.jobs.running.step_failures import Packer, unpack_failure
 from tests.unit.values import error_samples
 from tests.unit.values.error_samples import PARIS, VALUES, DeclinedError, Reason, Rights, declined
@@ -127,3 +131,33 @@ pGVudW2S2SZ0ZXN0cy51bml0LnZhbHVlcy5lcnJvcl9zYW1wbGVzLlJlYXNvbqZTVE9MRU6SpGVudW2S
 YW1wbGVzLlJpZ2h0cwOiYXTEPJKmbW9tZW50kpKoZGF0ZXRpbWW5MjAyNi0xMC0yNVQwMjozMDowMCswMTowMK4xLEV1cm9wZS9QYXJpc6ZlcnJvcnPE
 EJKkbGlzdJGSpml0c2VsZsClcGFydHOQ
 """
+
+
+@both_ways
+def test_an_error_that_holds_itself_holds_its_copy(copy):
+    error = declined()
+    error.errors = [error]
+    again = copy(error)
+    assert again.errors == [again]
+
+
+def test_an_error_with_arguments_that_could_never_be_printed_is_described_as_too_large():
+    value = ["abc"]
+    for _ in range(40):
+        value = [value, value]
+    kind = type(describe(ValueError(value)).error)  # a failed assertion must not show the value
+    assert kind is MessageTooLarge
+
+
+def test_a_typed_value_never_replaces_an_attribute_that_all_errors_have():
+    state, packed = {}, encode(tags.add_tags(Reason.STOLEN, typed=True))
+    tags.unpack_typed({"__class__": packed, "reason": packed}, [], state)
+    assert state == {"reason": Reason.STOLEN}
+
+
+@pytest.mark.parametrize(("text", "params"), [("%(user)s has 100%%", {"user": "Ada"}), ("Ada has 100%", None)])
+def test_a_lazy_message_of_django_arrives_as_its_text(text, params):
+    lazy = pytest.importorskip("django.utils.functional").lazystr
+    error = pytest.importorskip("django.core.exceptions").ValidationError(lazy(text), params=params)
+    again = sent(error)
+    assert (type(again.message), again.messages) == (str, ["Ada has 100%"])

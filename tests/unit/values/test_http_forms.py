@@ -4,11 +4,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated
 
+import msgpack
 import numpy as np
 import pytest
 from pydantic import BaseModel, Field, PlainSerializer, create_model, field_serializer
 
 from clusterkit import ConfigError, register_type
+from clusterkit.core.values.payload import decode_plain
+from clusterkit.core.values.records import serving
 from clusterkit.core.values.typed import ValueType, check_served
 
 
@@ -96,3 +99,25 @@ def test_a_registered_dataclass_is_served_by_a_serializer_or_without_a_model():
     assert kind.for_http(team) == {"teams": [], "owner": "ada", "members": ["eve"]}
     check_served(kind := ValueType(list[Account]))
     assert kind.for_http([Account("ada")]) == ["ada"]
+
+
+@dataclass
+class Login:
+    name: str
+    hash: Annotated[str, Field(exclude=True)]
+
+
+def test_an_excluded_field_travels_but_is_not_served_with_or_without_its_type():
+    kind, login = ValueType(Login), Login("ada", "5e88")
+    packed = kind.pack_stored(login, 1_000)
+    assert decode_plain(packed) == {"name": "ada", "hash": "5e88"}
+    assert kind.for_http(login) == serving(decode_plain, packed) == {"name": "ada"}
+
+
+def content(kind, value):
+    return msgpack.unpackb(msgpack.unpackb(ValueType(kind).pack_stored(value, 1_000)).data)
+
+
+def test_a_condition_that_raises_hides_the_field_and_lets_it_travel():
+    model = create_model("Odd", count=(int, Field(exclude_if=lambda count: 1 / count)))
+    assert content(model, model(count=0))[1:] == [{"count": 0}, ["-count"]]

@@ -15,6 +15,7 @@ from typing_extensions import TypedDict
 
 from clusterkit import ValueUnreadable, message, register_type
 from clusterkit.core.values.annotations import codec_of
+from clusterkit.core.values.codecs.loader import _is_part, _is_same
 from clusterkit.core.values.payload import decode, encode
 from clusterkit.core.values.signatures import LazyCodec
 from clusterkit.core.values.typed import value_type_of
@@ -267,3 +268,15 @@ def test_a_change_to_a_registered_object_is_not_undone():
     packed, before = pack(Visit(TENANT), kind=value_type_of(Visit)), len(TENANT.visits)
     unpack(packed, kind=value_type_of(Visit))
     assert len(TENANT.visits) == before + 1
+
+
+def test_a_value_whose_comparison_raises_counts_as_changed():
+    assert not _is_same(Decimal("sNaN"), Decimal(1))
+
+
+@pytest.mark.parametrize(
+    ("now", "is_part"),
+    [([{"a": 1}], True), ([{"a": 2}], False), ([{"c": 1}], False), ([], False), (({"a": 1},), False)],
+)
+def test_a_part_of_a_value_lacks_only_keys_of_its_dicts(now, is_part):
+    assert _is_part(now, [{"a": 1, "b": 2}]) == is_part

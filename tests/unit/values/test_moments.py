@@ -16,6 +16,7 @@ from clusterkit.core.values.annotations import codec_of
 from clusterkit.core.values.canonical import canonical
 from clusterkit.core.values.codecs.base import Tagged
 from clusterkit.core.values.codecs.singles import with_marks
+from clusterkit.core.values.codecs.zones import ZONE_MARK
 from clusterkit.core.values.payload import PayloadError, decode, decode_plain, encode
 from clusterkit.core.values.signatures import UNTYPED
 from clusterkit.core.values.stored import pack_tree, parse_tree
@@ -190,3 +191,19 @@ def test_a_zone_whose_key_names_nothing_travels_as_its_offset():
     data = b"TZif" + bytes(16) + struct.pack(">6l", 0, 0, 0, 0, 1, 4) + struct.pack(">lbb", 3600, 0, 0) + b"CET\0"
     moment = datetime(2027, 1, 1, tzinfo=ZoneInfo.from_file(BytesIO(data), key="local"))
     assert str(decode(encode(moment, "value", codec(datetime)), "value", codec(datetime))) == str(moment)
+
+
+def test_a_subclass_that_refuses_a_datetime_is_named():
+    class Weekday(datetime):
+        @classmethod
+        def combine(cls, *_):
+            raise KeyError("closed")
+
+    with pytest.raises(PayloadError, match=r"not a valid .*Weekday.*closed"):
+        decode(encode(datetime(2026, 1, 3, tzinfo=UTC)), "value", codec(Weekday))
+
+
+def test_the_zone_of_a_field_that_is_gone_is_passed_over():
+    marks = [f"{ZONE_MARK}{name}:3600,0,Europe/Berlin" for name in ("gone", "at")]
+    fields = parse_tree(pack_tree(Tagged("shop.Visit", {"at": datetime(2026, 1, 3, tzinfo=UTC)}, marks))).value
+    assert {name: moment.tzinfo for name, moment in fields.items()} == {"at": BERLIN}

@@ -4,14 +4,14 @@ import math
 from dataclasses import dataclass
 from decimal import Decimal
 from itertools import count
-from typing import Annotated, Any
+from typing import Annotated, Any, TypedDict
 
 import pytest
 from pydantic import AfterValidator, AliasChoices, BaseModel, Field, PrivateAttr, create_model, model_validator
 
 from clusterkit import ValueUnreadable, message, register_type
 from clusterkit.core.values.payload import decode_plain
-from clusterkit.core.values.typed import value_type_of
+from clusterkit.core.values.typed import ValueType, value_type_of
 from clusterkit.services.store.limits import pack, unpack
 from tests.unit.values.test_value_type import updated
 
@@ -148,3 +148,21 @@ def test_a_model_sees_its_raw_input_before_an_alias_is_followed():
 def test_a_new_field_does_not_take_the_value_of_a_field_that_its_alias_names():
     new = model(name=(str, Field(alias="title")), author=(str, Field("nobody", alias="name")))
     assert read(model(name=str)(name="Pears"), new).model_dump() == {"name": "Pears", "author": "nobody"}
+
+
+def test_a_strict_model_reports_an_unset_field_with_data_that_it_reads_past():
+    newer, dropped = model(id=int, tags=(list[str], []), notes=(list[str], []))(id=1), []
+    newer.tags.append("urgent")
+    older = ValueType(model(extra="forbid", id=int))
+    older.on_dropped = dropped.append
+    assert unpack(pack(newer, kind=ValueType(type(newer))), kind=older).id == 1
+    assert {name.rpartition(".")[2] for name in dropped} == {"tags"}
+
+
+def test_an_update_keeps_the_unknown_keys_of_a_typed_dict_that_a_validator_has_dropped():
+    class Line(TypedDict):
+        sku: str
+
+    lines = [{"sku": "fig", "note": "ripe"}]
+    older = model(lambda data: data, lines=list[Line] | int)
+    assert after_update(model(lines=list[dict[str, str]])(lines=lines), older) == {"lines": lines}

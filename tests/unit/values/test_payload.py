@@ -16,7 +16,8 @@ import pytest
 from freezegun.api import datetime_to_fakedatetime
 
 from clusterkit import message
-from clusterkit.core.values.payload import MAX_DEPTH, MAX_WIDTH, Packed, PayloadError, decode, encode
+from clusterkit.core.values.payload import MAX_DEPTH, MAX_WIDTH, Packed, PayloadError, decode, encode, is_far_too_large
+from clusterkit.core.values.payload_checks import blame
 from clusterkit.errors import MessageTooLarge, UnsupportedPayload
 
 Point = namedtuple("Point", "x y")  # noqa: PYI024 - the plain one, as users have it
@@ -263,3 +264,19 @@ def test_the_text_in_objects_counts_towards_the_maximum() -> None:
 
     with pytest.raises(MessageTooLarge, match=r"at least 3,145,7\d\d bytes"):
         encode({"number": 1, "letter": Letter({LONG}, datetime(2026, 1, 1, tzinfo=UTC))}, maximum=1_000)
+
+
+def test_a_value_whose_size_cannot_be_read_does_not_count_as_too_large() -> None:
+    class Closed(str):
+        __slots__ = ()
+
+        def __len__(self) -> int:
+            raise SystemExit
+
+    assert not is_far_too_large(Closed())
+
+
+def test_a_buffer_that_cannot_be_read_is_refused_with_its_path_and_the_reason() -> None:
+    (view := memoryview(b"abc")).release()
+    with pytest.raises(UnsupportedPayload, match=r"args\[1\]: .*released"):
+        blame([1, view], "args")

@@ -216,3 +216,9 @@ def test_http_gets_plain_data(kind, value, shown):
 @pytest.mark.parametrize(("name", "expected"), [("Row", True), ("tabnanny.Row", True), ("decimal.Row", False)])
 def test_an_unknown_message_may_be_in_a_module_that_is_not_imported_yet(name, expected):
     assert UnknownMessage(name).may_be_unimported() is expected
+
+
+def test_a_scalar_is_read_only_under_its_own_type():
+    assert unpack(pack(5), kind=value_type_of(int)) == 5
+    with pytest.raises(ValueUnreadable):
+        unpack(pack("five"), kind=value_type_of(int))

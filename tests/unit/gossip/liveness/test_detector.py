@@ -680,3 +680,14 @@ def test_large_ring_uses_short_timeouts_until_a_suspicion_is_refuted() -> None:
     alarmed.believe("c", claim(inc=1))
     assert seconds_until_down(calm) == pytest.approx(3.2, abs=0.1)
     assert seconds_until_down(alarmed) == pytest.approx(12.8, abs=0.1)
+
+
+def test_a_stall_is_known_before_the_next_step_and_for_a_while_after_it() -> None:
+    member = Member(timers=Timers())
+    detector = member.liveness
+    due = detector.next_deadline
+    assert due is not None
+    assert not detector.has_stalled(due + 0.5)
+    assert detector.has_stalled(due + 5)
+    detector.step(Tick(), due + 5)
+    assert detector.has_stalled(due + 5)

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from clusterkit.base.identity import is_automatic_fence
 from clusterkit.clocks.hybrid import HybridClock, stamp_at
 from clusterkit.core.gossip.replication.entry import Claim, Dot, Rank, Writer, WriteStamp
 from clusterkit.core.gossip.replication.frames import (
@@ -363,3 +364,13 @@ def test_write_over_the_highest_stamp_does_not_overflow() -> None:
     b.deliver(replace(change, dot=Dot(Writer("a", 7), 3), siblings={Dot(Writer("a", 7), 3): high}), NOW)
     [written] = b.update("a", 3, NOW).siblings.values()
     assert written.weighed.time == top
+
+
+def test_an_operator_can_make_an_automatic_removal_final() -> None:
+    a, b = announced("a", 7), announced("b", 8)
+    agree(a, b)
+    a.remove("b", automatic=True)
+    a.former_weights["b"], fence = 3, a.fence("b")
+    a.remove("b")
+    assert a.fence("b") > fence
+    assert (is_automatic_fence(fence), is_automatic_fence(a.fence("b")), a.former_weights) == (True, False, {})

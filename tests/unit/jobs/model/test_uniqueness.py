@@ -117,3 +117,25 @@ def test_the_next_step_differs_for_a_late_job_only_if_the_holder_is_newer(new, h
     steps = [uniqueness.next_step(new, POINTER, held, 10.0, is_late=is_late) for is_late in (False, True)]
     assert steps == [direct, late]
     assert direct.is_duplicate == (uniqueness.holder_of(KEY, POINTER, held, 10.0) is Holder.WAITING)
+
+
+@pytest.mark.parametrize(
+    ("record", "early", "late"),
+    [
+        (RUNNING, True, False),
+        (RUNNING._replace(first_started=2.0, started=200.0), True, True),
+        (transitions.fail(RUNNING, "E", "", 3.0, 0.0), True, True),
+        (JOB._replace(first_started=2.0, started=200.0), True, False),
+        (RUNNING._replace(waits_at="approval"), False, False),
+        (RUNNING._replace(unique="8"), False, False),
+    ],
+    ids=["a long attempt", "a new attempt", "a retry", "polling", "waiting", "another key"],
+)
+def test_a_job_keeps_its_turn_unless_it_may_never_end(record, early, late):
+    assert [uniqueness.keeps_turn(uniqueness.turn_key(JOB), record, now) for now in (301.0, 302.0)] == [early, late]
+
+
+def test_a_job_waits_for_its_turn_for_at_most_half_of_its_time():
+    expiring = transitions.expiring(JOB, 21.0)
+    assert [uniqueness.may_wait(expiring, until) for until in (10.9, 11.0)] == [True, False]
+    assert uniqueness.may_wait(JOB, 1e12)

@@ -182,3 +182,13 @@ def test_a_constructor_that_reads_the_key_is_pointed_to_init() -> None:
 def test_another_missing_attribute_in_a_constructor_keeps_its_error(read) -> None:
     with pytest.raises(AttributeError, match=r"object has no attribute '\w+'$"):
         schema_of({"__init__": read})
+
+
+def test_a_value_that_would_work_differently_once_loaded_is_refused_by_a_strict_save() -> None:
+    schema = schema_of({"counts": {}}, counts=dict[str, int])
+    actor = schema.new()
+    actor.counts = defaultdict(lambda: 5)
+    with pytest.raises(UnsupportedPayload, match="default_factory"):
+        schema.pack(actor, {}, is_strict=True)
+    schema.pack(actor, {})
+    assert "default_factory" in schema.take_warnings()[0]
