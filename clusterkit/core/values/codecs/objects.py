@@ -5,6 +5,7 @@ class: it never looks up a class by a name that came from outside.
 """
 
 import json
+from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property, partial
@@ -197,9 +198,9 @@ class ObjectCodec[R: Record](Codec):  # an ABC would make each `isinstance` seve
                 raise
         return made
 
+    @abstractmethod
     def _unpack_newer(self, received: Tagged) -> Any:
         """Build or refuse an object that has arrived with fields that the class lacks."""
-        raise NotImplementedError
 
 
 def _field_of(mark: str) -> str:
