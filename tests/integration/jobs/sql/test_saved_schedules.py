@@ -122,11 +122,12 @@ async def test_the_dashboard_pauses_and_removes_a_schedule(make_storage, tmp_pat
         page = await opened(browser, url)
         await go(page, "jobs")
         await shows(page, MARKUP, "[aria-label=Schedules]")
-        for change, paused in (("pause", [True]), ("resume", [False]), ("remove", [])):
+        changes = ("pause", "is paused", [True]), ("resume", "no longer paused", [False]), ("remove", "removed", [])
+        for change, answer, paused in changes:
             button = f"document.querySelector('[data-change={change}-schedule]')"
             await page.until(f"Boolean({button})")
             await page.run(f"{button}.click()")
             await page.run("document.querySelector('dialog[open] [value=yes]').click()")
-            await shows(page, f"{change}d", "#toast")
+            await shows(page, answer, "#toast")
             assert [info.paused for info in await node.jobs.schedules()] == paused
         assert await page.run("errors") == []
