@@ -156,7 +156,7 @@ QUEUES = {
     "Portal of a ring": ring_portal,
 }
 RATE = 20  # requests a second
-LIMITS = {"actor starts with the default init_timeout", "writes in a database"}  # the manual says that they take longer
+LIMITS = {"actor starts with the default init_timeout"}  # the manual says that they take longer
 COSTLY = {"cache of a peer", "actor starts with the default init_timeout", "actor starts on disk", "Portal of a ring"}
 
 
