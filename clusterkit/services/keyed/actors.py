@@ -134,7 +134,7 @@ class Actors[A: GenServer]:
 
     - An unregistered subclass of ``list``, ``tuple``, ``set`` or ``dict``.
     - A ``defaultdict`` with a lambda that a handler has created, unless its annotation is ``defaultdict[K, V]`` and the
-      lambda gives ``V()``. As a field's initial value, it keeps the lambda.
+      lambda gives ``V()`` without a variable of the handler. As a field's initial value, it keeps the lambda.
     - A value that could not be loaded again, as when the ``unpack`` of its registered type raises.
 
     While another handler or a task of the actor is unfinished, such a value may be temporary, and is saved with a

@@ -137,8 +137,10 @@ class Comparison:
             return _form("", runs)
         with suppress(LookupError):
             return ["defaultdict", runs, self._factory(value.default_factory)]
-        if not has_same_default(value, loaded):
-            remedy = "use a class such as list, or annotate it as defaultdict[K, V] if the factory gives V()"
+        # A method or a closure can read the state, as `lambda: len(ids)` does, so today's result says nothing.
+        has_state = hasattr(value.default_factory, "__self__") or getattr(value.default_factory, "__closure__", None)
+        if has_state or not has_same_default(value, loaded):
+            remedy = "use a class such as list, or annotate it as defaultdict[K, V] if the factory always gives V()"
             self._lose(f"is a defaultdict whose default_factory is not saved: {remedy}", is_refused=True)
         return _form("", runs)
 

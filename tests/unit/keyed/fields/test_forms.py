@@ -92,6 +92,11 @@ def test_the_factory_that_init_makes_is_recognized(make: Any) -> None:
     assert (loaded["bob"], first.schema.take_warnings()) == (make()["bob"], [])
 
 
+def numbering():
+    ids = defaultdict(lambda: len(ids))
+    return ids
+
+
 @pytest.mark.parametrize(
     ("value", "hint", "words"),
     [
@@ -99,6 +104,8 @@ def test_the_factory_that_init_makes_is_recognized(make: Any) -> None:
         (defaultdict(deque), Any, "default_factory"),
         (defaultdict(lambda: 5), defaultdict[str, int], "default_factory"),
         (defaultdict(lambda: 0), dict[str, int], "default_factory"),
+        (numbering(), defaultdict[str, int], "default_factory"),
+        (defaultdict([].__len__), defaultdict[str, int], "default_factory"),
         (defaultdict(partial(Box, None)), Any, "default_factory"),
         (defaultdict(partial(defaultdict, int, {"a": 1})), Any, "default_factory"),
         (defaultdict(partial(defaultdict, int, a=1)), Any, "default_factory"),
