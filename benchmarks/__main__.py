@@ -144,7 +144,7 @@ def main() -> None:
     parser.epilog = "\n".join(
         ["tables, with their commands, groups and usual durations:"]
         + [
-            f"  {name:19}benchmarks.{each.command:26}{each.group:17}{each.seconds:4} s"
+            f"  {name:19}benchmarks.{each.command:25} {each.group:17}{each.seconds:4} s"
             for name, each in BENCHMARKS.items()
         ]
     )
