@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.pages import ROOT
-from tests.support.selection import CORE, FORBID_SKIPS, PARTS
+from tests.support.selection import CORE, COSTLY, FORBID_SKIPS, PARTS
 
 SKIPS = {
     "mark": "@pytest.mark.skipif(True, reason={0!r})\ndef test(): ...",
@@ -143,3 +143,7 @@ def test_each_capability_has_a_quick_test(kind):
     sampled = {file.parent.name for file in files if "mark.quick" in file.read_text(encoding="utf-8")}
     unmarked = {f"tests/{kind}/{file.parent.name}/" for file in files if file.parent.name not in sampled}
     assert unmarked == (set(CORE) if kind == "simulation" else {"tests/integration/releases/"})
+
+
+def test_each_costly_simulation_exists_and_is_of_the_core():
+    assert [path for path in COSTLY if not (path.startswith(CORE) and (ROOT / path).is_file())] == []

@@ -27,6 +27,29 @@ PARTS = ("quick", "rest", "essential", "computing", "real_time", "released", "we
 INTEGRATION = "tests/integration/"
 SAMPLED = ("tests/simulation/", INTEGRATION)
 CORE = ("tests/simulation/actors/", "tests/simulation/gossip/", "tests/simulation/kernel/")
+COSTLY = (  # simulations of the core that would make the README's command too long
+    "tests/simulation/actors/test_deploy_features.py",
+    "tests/simulation/actors/test_false_call_cycles.py",
+    "tests/simulation/actors/test_overdue_stops.py",
+    "tests/simulation/actors/test_uncertain_call_cycles.py",
+    "tests/simulation/gossip/test_child_topics.py",
+    "tests/simulation/gossip/test_children.py",
+    "tests/simulation/gossip/test_growth.py",
+    "tests/simulation/gossip/test_hand_over.py",
+    "tests/simulation/gossip/test_large_rings.py",
+    "tests/simulation/gossip/test_restart_without_seeds.py",
+    "tests/simulation/gossip/test_setups.py",
+    "tests/simulation/gossip/test_weights.py",
+    "tests/simulation/gossip/test_who_counts.py",
+    "tests/simulation/kernel/test_bursts.py",
+    "tests/simulation/kernel/test_far_too_large.py",
+    "tests/simulation/kernel/test_full_links.py",
+    "tests/simulation/kernel/test_full_mailboxes.py",
+    "tests/simulation/kernel/test_many_replies.py",
+    "tests/simulation/kernel/test_many_senders.py",
+    "tests/simulation/kernel/test_repeated_parts.py",
+    "tests/simulation/kernel/test_wide_values.py",
+)
 WITHOUT_REAL_TIME = ("tests/static/", "tests/property/", "tests/simulation/")
 
 
@@ -35,7 +58,8 @@ def part_of(path: str, marks: Collection[str]) -> str | None:
     if "long" in marks:
         return "weekly" if "weekly" in marks else None
     if "slow" not in marks:
-        return "quick" if "quick" in marks or path.startswith(CORE) or not path.startswith(SAMPLED) else "rest"
+        is_core = path.startswith(CORE) and not path.startswith(COSTLY)
+        return "quick" if "quick" in marks or is_core or not path.startswith(SAMPLED) else "rest"
     if "essential" in marks:
         return "essential"
     if path.startswith("tests/integration/releases/"):
