@@ -8,8 +8,9 @@ import pytest
 import trustme
 
 from clusterkit import ConfigError, Node, StoreError
+from clusterkit.base.introspection.loops import descriptors_of
 from clusterkit.services.store.detached import DetachedStores
-from tests.support.nodes import QUICK
+from tests.support.nodes import QUICK, eventually
 from tests.support.postgres import PASSWORD, database_name
 
 pytestmark = pytest.mark.slow
@@ -145,6 +146,9 @@ async def test_an_unknown_parameter_is_refused_by_name(make_storage, kind):
     url = make_storage(kind).url.partition("?")[0]
     with pytest.raises(ConfigError, match="sslaccept"):
         await Node("shop", database=f"{url}?sslaccept=strict", config=QUICK).open()
+
+    # The driver raises before the server has answered the shutdown of TLS, so the socket closes a little later.
+    await eventually(lambda: not descriptors_of(asyncio.get_running_loop()))
 
 
 async def test_the_certificates_of_the_system_verify_the_server(server, authority, monkeypatch):
