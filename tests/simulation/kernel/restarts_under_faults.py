@@ -60,7 +60,7 @@ TURNS = 5
 UNNOTICED = 15.0  # seconds until a half-open connection is cut
 RECOVERY = 20.0  # seconds after a fault in which a peer may be out of reach
 EVICTED = ("too many sessions wait for their peers", "the peer ended the session")  # the reason at each end
-UNASKED = "the caller's session has ended, or the outbox to it is full"
+UNASKED = "the caller's session has ended"  # the reason for a reply that was never sent, so no link has lost it
 Message = tuple[str, int]
 """A stream, and a number in it."""
 
