@@ -5,7 +5,17 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from clusterkit import Config, ConfigError, MemberJoined, MemberUp, MemberUpdated, Node, UnknownNode
+from clusterkit import (
+    Config,
+    ConfigError,
+    MemberJoined,
+    MemberLeft,
+    MemberRemoved,
+    MemberUp,
+    MemberUpdated,
+    Node,
+    UnknownNode,
+)
 from clusterkit.core.gossip.members import PARENT_KEY
 from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
@@ -115,6 +125,22 @@ async def test_an_operators_removal_ends_the_weight():
         await sim.run("c", sim["c"].ring.join("simulation", [sim.address("a")]))
         await sim.settle(strict=True)
         assert sim["a"].ring.weight("c") == 1
+
+
+async def test_a_member_that_left_and_was_inserted_again_is_removed_with_its_weight():
+    async with SimCluster(3) as sim:
+        address, ends = f"c@{sim.address('c')}", []
+        await sim.run("c", sim["c"].ring.leave())
+        await asyncio.sleep(1)
+        for name in "ab":
+            for kind in (MemberLeft, MemberRemoved):
+                sim[name].ring.on(kind, lambda event: ends.append(type(event)))
+        await sim["a"].ring.insert(address, weight=7)
+        await sim["a"].ring.remove("c")  # before anybody has found c down
+        await asyncio.sleep(1)
+        await sim.run("c", sim["c"].ring.join("simulation", [sim.address("a")]))
+        await sim.settle(strict=True)
+        assert (sim["a"].ring.weight("c"), ends) == (1, [MemberRemoved] * 2)
 
 
 async def test_update_without_a_weight_keeps_it():

@@ -134,7 +134,9 @@ class MemberView:
         The copy is not ready, and its state is LEFT if the member left by itself.
         """
         claim = self._ring.claim(before.name)
-        left = claim.rank is Rank.LEFT and claim.incarnation >= before.node.incarnation
+        # An inserted member shows no incarnation, and the claim may be about an earlier leave under its name.
+        incarnation = before.node.incarnation or self._ring.fence(before.name)
+        left = claim.rank is Rank.LEFT and claim.incarnation >= incarnation
         return replace(before, state=State.LEFT, ready=False) if left else replace(before, ready=False)
 
     def _remember_weight(self, former: Member) -> None:
