@@ -223,7 +223,7 @@ def is_in_a_deadlock(refused: Made, evidence: Cycles) -> bool:
 
 def waits_for_itself(refused: Made, evidence: Cycles, moment: float) -> bool:
     open_calls = [made for made in evidence.made if made.at <= moment <= made.ended]
-    holders = [made for made in evidence.made if made.how == "visit" and made.began <= moment < made.finished]
+    holders = [made for made in evidence.made if made.how == "visit" and made.began <= moment <= made.finished]
 
     def ahead_of(made: Made) -> list[Made]:
         return [holder for holder in holders if (holder.server, holder.to) == (made.server, made.to)]
