@@ -198,9 +198,9 @@ class GossipRing:
         lose the later updates if it returns with an outdated state directory. Without a state directory, it returns
         with weight 1 if the seed that accepts it does not remember the weight.
 
-        An operator's `remove` resets the weight, but has no effect on a member that has already left the ring. Each
-        worker of a group gets the `Config.weight` of its settings, and the children of ``start_processes`` do not
-        inherit it.
+        An operator's `remove` resets the weight, but not the one that a member has kept since it left the ring, even if
+        it was inserted again meanwhile. Each worker of a group gets the `Config.weight` of its settings, and the
+        children of ``start_processes`` do not inherit it.
         """
         driver, member = self._joined.check(), self._known(node)
         if weight is not None:
