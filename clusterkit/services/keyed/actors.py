@@ -133,8 +133,9 @@ class Actors[A: GenServer]:
     These values would not survive a save, so the call raises `NotSaved` with the remedy, and saves nothing:
 
     - An unregistered subclass of ``list``, ``tuple``, ``set`` or ``dict``.
-    - A ``defaultdict`` with a lambda that a handler has created, unless its annotation is ``defaultdict[K, V]`` and the
-      lambda gives ``V()`` without a variable of the handler. As a field's initial value, it keeps the lambda.
+    - A ``defaultdict`` whose factory holds an object that differs from actor to actor, as ``lambda: len(self.ids)``
+      does. A field's initial value keeps any other factory. Elsewhere, the factory must be a class, or give ``V()``
+      under the annotation ``defaultdict[K, V]`` and hold only classes, functions and plain constants.
     - A value that could not be loaded again, as when the ``unpack`` of its registered type raises.
 
     While another handler or a task of the actor is unfinished, such a value may be temporary, and is saved with a

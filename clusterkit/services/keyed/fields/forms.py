@@ -16,14 +16,14 @@ the outer list has the right class, and its elements 0 and 1 are tuples.
 """
 
 from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime, time, timezone
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property, partial
 from itertools import chain, groupby
-from types import FunctionType
+from types import BuiltinMethodType, FunctionType, MethodType, MethodWrapperType
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -42,6 +42,7 @@ _SINGLE = (bool, int, float, str, bytes, bytearray)
 _SEQUENCES, _SETS, _DICTS = (list, tuple), (set, frozenset), (dict, OrderedDict, Counter, defaultdict)
 _BUILT_IN: dict[str, type] = {kind.__name__: kind for kind in (*_SINGLE, *_SEQUENCES, *_SETS, *_DICTS, Decimal)}
 _NAMES = {kind: name for name, kind in _BUILT_IN.items()}
+_METHODS = (MethodType, BuiltinMethodType, MethodWrapperType)
 _INITIAL = "initial"  # the factory of the field's value in a new actor
 _CACHE_ADVICE = "make it a field, or begin its name with _ if it may be computed again"
 
@@ -137,11 +138,13 @@ class Comparison:
             return _form("", runs)
         with suppress(LookupError):
             return ["defaultdict", runs, self._factory(value.default_factory)]
-        # A method or a closure can read the state, as `lambda: len(ids)` does, so today's result says nothing.
-        has_state = hasattr(value.default_factory, "__self__") or getattr(value.default_factory, "__closure__", None)
-        if has_state or not has_same_default(value, loaded):
-            remedy = "use a class such as list, or annotate it as defaultdict[K, V] if the factory always gives V()"
-            self._lose(f"is a defaultdict whose default_factory is not saved: {remedy}", is_refused=True)
+        if _holds_state(value.default_factory):  # as `lambda: len(ids)` does, so today's result says nothing
+            remedy = "use a class such as list, or a function that holds no object, not even self"
+        elif has_same_default(value, loaded):
+            return _form("", runs)
+        else:
+            remedy = "use a class such as list, or annotate it as defaultdict[K, V] if the factory gives V()"
+        self._lose(f"is a defaultdict whose default_factory is not saved: {remedy}", is_refused=True)
         return _form("", runs)
 
     def _factory(self, factory: Any) -> Any:
@@ -263,22 +266,37 @@ def _is_rebuilt(value: Any, loaded: Any) -> bool:
 
 def _is_same_factory(one: Any, other: Any) -> bool:
     """Return whether two factories are equivalent, like the same lambda from two runs of ``__init__``."""
-    if one is other or type(one) is not type(other):
-        return one is other
-    if type(one) is partial:
-        mine, theirs = ([factory.func, *factory.args, *factory.keywords.values()] for factory in (one, other))
-    elif type(one) is FunctionType and one.__code__ is other.__code__:
-        mine, theirs = (list(_captured(factory)) for factory in (one, other))
-    else:
-        return False
-    return len(mine) == len(theirs) and all(map(_is_same_factory, mine, theirs, strict=False))
+    pairs = [(one, other)]
+    for mine, theirs in pairs:
+        if mine is theirs or (type(mine) is type(theirs) is MethodType and mine == theirs):
+            continue
+        is_same_code = type(mine) is type(theirs) is FunctionType and mine.__code__ is theirs.__code__
+        if not (is_same_code or type(mine) is type(theirs) is partial) or len(_held(mine)) != len(_held(theirs)):
+            return False
+        known = {(id(first), id(second)) for first, second in pairs}  # a function may hold itself
+        pairs += [pair for pair in zip(_held(mine), _held(theirs), strict=True) if tuple(map(id, pair)) not in known]
+    return True
 
 
-def _captured(function: FunctionType) -> Iterator[Any]:
-    yield from function.__defaults__ or ()
-    for cell in function.__closure__ or ():
+def _holds_state(factory: Any) -> bool:
+    """Return whether a factory holds anything other than classes, functions and plain constants."""
+    reached = [factory]
+    for part in reached:
+        reached += [held for held in _held(part) if id(held) not in map(id, reached)]
+    return not all(callable(part) or type(part) in SCALARS or type(part) is Decimal for part in reached)
+
+
+def _held(factory: Any) -> list[Any]:
+    """Return the arguments of a partial, the defaults and captured variables of a function, or a method's object."""
+    if type(factory) is partial:
+        return [factory.func, *factory.args, *factory.keywords.values()]
+    if type(factory) is not FunctionType:
+        return [factory.__self__] if isinstance(factory, _METHODS) else []
+    held = [*(factory.__defaults__ or ()), *(factory.__kwdefaults__ or {}).values()]
+    for cell in factory.__closure__ or ():
         with suppress(ValueError):  # not assigned yet
-            yield cell.cell_contents
+            held.append(cell.cell_contents)
+    return held
 
 
 class Restoration:

@@ -77,10 +77,32 @@ def with_unassigned_variable() -> Any:
     return table
 
 
+def local_tree():
+    def tree():
+        return defaultdict(tree)
+
+    return tree()
+
+
+def constant(value):
+    return lambda: value
+
+
+class Numbers:
+    @classmethod
+    def zero(cls):
+        return 0
+
+    @classmethod
+    def five(cls):
+        return 5
+
+
 @pytest.mark.parametrize(
     "make",
     [
         lambda: defaultdict(partial(Counter, "aab")),
+        lambda: defaultdict(Numbers.five),
         lambda kind=list: defaultdict(lambda: kind()),  # noqa: PLW0108 - a function that has captured a variable
         with_unassigned_variable,
     ],
@@ -92,8 +114,14 @@ def test_the_factory_that_init_makes_is_recognized(make: Any) -> None:
     assert (loaded["bob"], first.schema.take_warnings()) == (make()["bob"], [])
 
 
-def numbering():
-    ids = defaultdict(lambda: len(ids))
+def test_two_runs_of_a_factory_that_holds_itself_are_the_same():
+    comparison = Comparison(classes(), local_tree())
+    assert (comparison.form(local_tree(), {}), comparison.losses) == (["defaultdict", [], "initial"], {})
+
+
+def numbering(make_factory):
+    ids = defaultdict()
+    ids.default_factory = make_factory(ids)
     return ids
 
 
@@ -104,8 +132,11 @@ def numbering():
         (defaultdict(deque), Any, "default_factory"),
         (defaultdict(lambda: 5), defaultdict[str, int], "default_factory"),
         (defaultdict(lambda: 0), dict[str, int], "default_factory"),
-        (numbering(), defaultdict[str, int], "default_factory"),
-        (defaultdict([].__len__), defaultdict[str, int], "default_factory"),
+        (numbering(lambda ids: lambda: len(ids)), defaultdict[str, int], "holds no object"),
+        (numbering(lambda ids: lambda ids=ids: len(ids)), defaultdict[str, int], "holds no object"),
+        (numbering(lambda ids: lambda *, ids=ids: len(ids)), defaultdict[str, int], "holds no object"),
+        (numbering(lambda ids: partial(len, ids)), defaultdict[str, int], "holds no object"),
+        (numbering(lambda ids: partial(ids.__len__)), defaultdict[str, int], "holds no object"),
         (defaultdict(partial(Box, None)), Any, "default_factory"),
         (defaultdict(partial(defaultdict, int, {"a": 1})), Any, "default_factory"),
         (defaultdict(partial(defaultdict, int, a=1)), Any, "default_factory"),
@@ -124,6 +155,8 @@ def test_what_no_form_can_express_is_reported(value: Any, hint: Any, words: str)
     ("value", "hint"),
     [
         (defaultdict(lambda: 0), defaultdict[str, int]),
+        (defaultdict(constant(0)), defaultdict[str, int]),
+        (defaultdict(Numbers.zero), defaultdict[str, int]),
         (defaultdict(lambda: defaultdict(int)), defaultdict[str, defaultdict[str, int]]),
     ],
 )
