@@ -23,8 +23,8 @@ from decimal import Decimal
 from enum import Enum
 from functools import cached_property, partial
 from itertools import chain, groupby
-from types import BuiltinMethodType, FunctionType, MethodType, MethodWrapperType
-from typing import Any
+from types import BuiltinMethodType, FunctionType, MethodType, MethodWrapperType, ModuleType
+from typing import Any, get_origin
 from zoneinfo import ZoneInfo
 
 from clusterkit.core.values.codecs.base import SCALARS
@@ -43,6 +43,8 @@ _SEQUENCES, _SETS, _DICTS = (list, tuple), (set, frozenset), (dict, OrderedDict,
 _BUILT_IN: dict[str, type] = {kind.__name__: kind for kind in (*_SINGLE, *_SEQUENCES, *_SETS, *_DICTS, Decimal)}
 _NAMES = {kind: name for name, kind in _BUILT_IN.items()}
 _METHODS = (MethodType, BuiltinMethodType, MethodWrapperType)
+_COMPARED = {*SCALARS, Decimal, *_METHODS}  # in a factory; for anything else, identity counts
+_STATELESS = {*_COMPARED, FunctionType, partial, ModuleType}  # apart from what they hold
 _INITIAL = "initial"  # the factory of the field's value in a new actor
 _CACHE_ADVICE = "make it a field, or begin its name with _ if it may be computed again"
 
@@ -268,7 +270,7 @@ def _is_same_factory(one: Any, other: Any) -> bool:
     """Return whether two factories are equivalent, like the same lambda from two runs of ``__init__``."""
     pairs = [(one, other)]
     for mine, theirs in pairs:
-        if mine is theirs or (type(mine) is type(theirs) is MethodType and mine == theirs):
+        if mine is theirs or (type(mine) is type(theirs) and type(mine) in _COMPARED and mine == theirs):
             continue
         is_same_code = type(mine) is type(theirs) is FunctionType and mine.__code__ is theirs.__code__
         if not (is_same_code or type(mine) is type(theirs) is partial) or len(_held(mine)) != len(_held(theirs)):
@@ -279,11 +281,11 @@ def _is_same_factory(one: Any, other: Any) -> bool:
 
 
 def _holds_state(factory: Any) -> bool:
-    """Return whether a factory holds anything other than classes, functions and plain constants."""
+    """Return whether a factory holds anything other than classes, functions, modules, numbers and texts."""
     reached = [factory]
     for part in reached:
         reached += [held for held in _held(part) if id(held) not in map(id, reached)]
-    return not all(callable(part) or type(part) in SCALARS or type(part) is Decimal for part in reached)
+    return not all(type(part) in _STATELESS or isinstance(get_origin(part) or part, type) for part in reached)
 
 
 def _held(factory: Any) -> list[Any]:

@@ -89,6 +89,9 @@ def constant(value):
 
 
 class Numbers:
+    def __call__(self):
+        return 0
+
     @classmethod
     def zero(cls):
         return 0
@@ -103,6 +106,8 @@ class Numbers:
     [
         lambda: defaultdict(partial(Counter, "aab")),
         lambda: defaultdict(Numbers.five),
+        lambda: defaultdict("text".upper),
+        lambda: defaultdict(constant(float("inf"))),
         lambda kind=list: defaultdict(lambda: kind()),  # noqa: PLW0108 - a function that has captured a variable
         with_unassigned_variable,
     ],
@@ -135,6 +140,7 @@ def numbering(make_factory):
         (numbering(lambda ids: lambda: len(ids)), defaultdict[str, int], "holds no object"),
         (numbering(lambda ids: lambda ids=ids: len(ids)), defaultdict[str, int], "holds no object"),
         (numbering(lambda ids: lambda *, ids=ids: len(ids)), defaultdict[str, int], "holds no object"),
+        (defaultdict(Numbers()), defaultdict[str, int], "holds no object"),
         (numbering(lambda ids: partial(len, ids)), defaultdict[str, int], "holds no object"),
         (numbering(lambda ids: partial(ids.__len__)), defaultdict[str, int], "holds no object"),
         (defaultdict(partial(Box, None)), Any, "default_factory"),
@@ -157,6 +163,8 @@ def test_what_no_form_can_express_is_reported(value: Any, hint: Any, words: str)
         (defaultdict(lambda: 0), defaultdict[str, int]),
         (defaultdict(constant(0)), defaultdict[str, int]),
         (defaultdict(Numbers.zero), defaultdict[str, int]),
+        (defaultdict(partial(round, 0.1)), defaultdict[str, int]),
+        (defaultdict(list[int]), defaultdict[str, list[int]]),
         (defaultdict(lambda: defaultdict(int)), defaultdict[str, defaultdict[str, int]]),
     ],
 )
