@@ -135,8 +135,8 @@ class Actors[A: GenServer]:
     - An unregistered subclass of ``list``, ``tuple``, ``set`` or ``dict``.
     - A ``defaultdict`` whose factory holds an object that differs from actor to actor, as ``lambda: len(self.ids)``
       does. A field's initial value keeps any other factory. Elsewhere, the factory must be a class, or give ``V()``
-      under the annotation ``defaultdict[K, V]`` and hold only classes, functions, numbers and texts. It is then loaded
-      as ``V``, even if it has read a global or a class's variable.
+      under the annotation ``defaultdict[K, V]`` and hold only classes, functions, numbers and strings. It is then
+      loaded as ``V``, even if it has read a global or a class's variable.
     - A value that could not be loaded again, as when the ``unpack`` of its registered type raises.
 
     While another handler or a task of the actor is unfinished, such a value may be temporary, and is saved with a

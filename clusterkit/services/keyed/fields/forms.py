@@ -281,7 +281,7 @@ def _is_same_factory(one: Any, other: Any) -> bool:
 
 
 def _holds_state(factory: Any) -> bool:
-    """Return whether a factory holds anything other than classes, functions, modules, numbers and texts."""
+    """Return whether a factory holds anything other than classes, functions, modules, numbers and strings."""
     reached = [factory]
     for part in reached:
         reached += [held for held in _held(part) if id(held) not in map(id, reached)]
