@@ -124,6 +124,13 @@ def test_two_runs_of_a_factory_that_holds_itself_are_the_same():
     assert (comparison.form(local_tree(), {}), comparison.losses) == (["defaultdict", [], "initial"], {})
 
 
+@pytest.mark.parametrize(("initial", "other"), [(constant(5), constant(6)), (Numbers.zero, Numbers.five)])
+def test_a_factory_with_another_constant_or_method_is_not_the_initial_one(initial, other):
+    comparison = Comparison(classes(), defaultdict(initial))
+    assert comparison.form(defaultdict(other), {}) is None
+    assert list(comparison.losses.values()) == [("", True)]
+
+
 def numbering(make_factory):
     ids = defaultdict()
     ids.default_factory = make_factory(ids)
