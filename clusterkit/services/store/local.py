@@ -378,7 +378,7 @@ class LocalStore:
             self._answer([(done, (None, _again(error))) for done, _ in self._waiting])
             self._listeners.close()
             if self._file is not None:
-                await self._threads.run_or_here(self._file.close)
+                await self._threads.run_or_here(self._file.close, always=True)
             self._threads.close()
 
     async def _until_due(self) -> None:

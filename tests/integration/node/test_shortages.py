@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import threading
+from contextlib import AsyncExitStack
 from itertools import product
 from unittest.mock import AsyncMock
 
@@ -188,6 +189,39 @@ async def test_a_write_to_a_state_directory_waits_for_a_thread_and_the_log_says_
             await eventually(lambda: "no more threads" in caplog.text)
             assert not writing.done()
         await writing
+
+
+@pytest.mark.parametrize("cause", ["no threads", "hanging disk"])
+async def test_a_node_that_is_closed_during_a_stuck_write_releases_its_file(cause, no_threads, workers, monkeypatch):
+    first = await workers.on("a", drain_timeout=0.2)
+    await first.store("carts").put("ada", 1)
+    async with AsyncExitStack() as stuck:
+        if cause == "no threads":
+            await stuck.enter_async_context(no_threads)
+        else:
+            stuck.enter_context(shortage_app.hanging_disk())
+        with pytest.raises(NoQuorum):
+            await first.store("carts").with_(timeout=0.1).put("bob", 2)
+        await first.aclose()
+    await eventually(lambda: all(thread.name != "clusterkit/store" for thread in threading.enumerate()))
+    second = await workers.on("a")
+    assert await second.store("carts").get("ada") == 1
+
+
+async def test_a_local_store_that_is_closed_during_a_hanging_write_releases_its_file(tmp_path, monkeypatch):
+    monkeypatch.setattr(local, "_CLOSE", 0.1)
+    monkeypatch.setattr(local, "_IDLE", 0.0)
+    (path := tmp_path / "a" / "file").parent.mkdir()
+    async with LocalStore(path) as store:
+        with shortage_app.hanging_disk():
+            writing = asyncio.ensure_future(store.put("ada", 1))
+            await asyncio.sleep(0)
+            with pytest.raises(StoreError, match="does not respond"):
+                await store.aclose()
+    await asyncio.gather(writing, return_exceptions=True)
+    await eventually(lambda: all(thread.name != "clusterkit/store" for thread in threading.enumerate()))
+    async with LocalStore(path) as store:
+        assert await store.get("ada") == 1
 
 
 async def test_a_local_store_refuses_a_write_without_a_thread_and_can_be_closed(no_threads, tmp_path):

@@ -55,7 +55,7 @@ class Disk(Protocol):
         """Return the function that does what `write` does. Packing a few entries on the loop is quicker than in the thread."""
 
     def close(self) -> None:
-        """Release the files."""
+        """Release the files. May be called twice."""
 
 
 class Journal:
@@ -209,7 +209,24 @@ class Journal:
                 self.flush()
 
     async def aclose(self) -> None:
-        """Finish writing, and release the disk."""
+        """Finish writing, and release the disk. If this is cancelled, the disk is released after the running write."""
+        try:
+            await self._close()
+        except asyncio.CancelledError:  # the next holder of the state directory needs the lock of the file
+            self._release_soon()
+            raise
+        finally:
+            self._threads.close()
+
+    def _release_soon(self) -> None:
+        release = partial(_error_of, self._disk.close)
+        if not self._is_simulated:
+            with suppress(NoThread):  # then nothing is being written
+                self._threads.start(release)
+                return
+        release()
+
+    async def _close(self) -> None:
         deadline = self._now() + _CLOSE_TIMEOUT
         try:
             with suppress(TimeoutError):
@@ -225,7 +242,6 @@ class Journal:
             await self._threads.run_or_here(partial(_tidy_and_close, file, self._waking() + self.offset))
         else:
             await self._threads.run_or_here(self._disk.close)
-        self._threads.close()
 
 
 def _tidy_and_close(file: ReplicaFile, clock: float) -> None:
