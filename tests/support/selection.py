@@ -29,11 +29,14 @@ SAMPLED = ("tests/simulation/", INTEGRATION)
 CORE = ("tests/simulation/actors/", "tests/simulation/gossip/", "tests/simulation/kernel/")
 COSTLY = (  # simulations of the core that would make the README's command too long
     "tests/simulation/actors/test_deploy_features.py",
+    "tests/simulation/actors/test_deploy_law.py",
     "tests/simulation/actors/test_false_call_cycles.py",
     "tests/simulation/actors/test_overdue_stops.py",
+    "tests/simulation/actors/test_streams.py",
     "tests/simulation/actors/test_uncertain_call_cycles.py",
     "tests/simulation/gossip/test_child_topics.py",
     "tests/simulation/gossip/test_children.py",
+    "tests/simulation/gossip/test_formation.py",
     "tests/simulation/gossip/test_growth.py",
     "tests/simulation/gossip/test_hand_over.py",
     "tests/simulation/gossip/test_large_rings.py",
@@ -42,6 +45,7 @@ COSTLY = (  # simulations of the core that would make the README's command too l
     "tests/simulation/gossip/test_weights.py",
     "tests/simulation/gossip/test_who_counts.py",
     "tests/simulation/kernel/test_bursts.py",
+    "tests/simulation/kernel/test_executed_law.py",
     "tests/simulation/kernel/test_far_too_large.py",
     "tests/simulation/kernel/test_full_links.py",
     "tests/simulation/kernel/test_full_mailboxes.py",
