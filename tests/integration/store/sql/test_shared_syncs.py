@@ -201,6 +201,8 @@ async def test_a_write_that_times_out_in_the_line_is_not_applied_later(postgres,
                 await group.set_lock_timeout("100ms")
             with pytest.raises(NoQuorum):
                 await group.nodes[2].store.find("s", None, 1.5).put("key", 1)
+            # After a lock timeout, the same attempt has a second statement, and no lock is awaited between the two.
+            await eventually(lambda: not group.nodes[2].database._batches._under_way)
             waiting = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted"
             await group.until(f"SELECT ({waiting}) = {SEATS}")
         await asyncio.gather(*tasks)
