@@ -151,3 +151,15 @@ async def test_a_look_at_a_write_that_has_just_begun_does_not_count_as_the_first
     may_end.set()
     await journal.aclose()
     assert warnings == [0, 0, 1]
+
+
+async def test_a_cancelled_close_releases_the_disk_only_after_the_running_write():
+    disk, may_end = FakeDisk(), threading.Event()
+    disk.write = lambda *_: disk.calls.append(may_end.wait(60))
+    journal = Journal(disk, Tasks("test"), disk.calls.append)
+    journal.save(save_of(1))
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(journal.aclose(), 0.01)
+    may_end.set()
+    await eventually(lambda: len(disk.calls) == 2)
+    assert disk.calls == [True, "close"]
